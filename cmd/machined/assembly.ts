@@ -13,7 +13,7 @@ import {
 } from "$lib/resources/mod.ts";
 import { NETWORK_STATUS_SOCKET } from "$lib/role/paths.ts";
 import { EventRing, Latest, ServiceManager, Wake } from "$lib/service/mod.ts";
-import { hideLogins } from "$lib/text/mod.ts";
+import { hideSecrets } from "$lib/text/mod.ts";
 import { buildInfo } from "$lib/version/mod.ts";
 import { Code } from "$proto/common/common_pb.ts";
 import {
@@ -367,7 +367,7 @@ function publishReport(events: EventRing, report: SequenceReport): void {
       events.publish(SequenceEventSchema, {
         sequence: name,
         action: SequenceEvent_Action[report.action],
-        ...(error ? { error: { code, message: hideLogins(error.message) } } : {}),
+        ...(error ? { error: { code, message: hideSecrets(error.message) } } : {}),
       });
       return;
     }

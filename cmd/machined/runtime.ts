@@ -39,7 +39,7 @@ import {
   type ServiceManager,
   type ServiceStatus,
 } from "$lib/service/mod.ts";
-import { hideLogins, messageOf } from "$lib/text/mod.ts";
+import { hideSecrets, messageOf } from "$lib/text/mod.ts";
 import {
   ServiceStateEvent_Action as Action,
   ServiceStateEventSchema,
@@ -75,7 +75,7 @@ export interface NodeRuntime {
 export function nodeRuntime(deps: NodeRuntimeDeps): NodeRuntime {
   const { clock, config } = deps;
   const append = deps.logs.writer(CONTROLLER_LOG);
-  const log = (line: string) => append(hideLogins(line));
+  const log = (line: string) => append(hideSecrets(line));
   const state = new MemoryState({ now: () => clock.now() });
   const catalog = nodeCatalog();
   const network = new Latest<NetworkStatus>();

@@ -1,4 +1,5 @@
 import { type Command, type Entry, flag, type Output, type Program } from "$lib/cli/mod.ts";
+import { maskSecrets } from "$lib/text/mod.ts";
 import type { FolderIdentity } from "./client/enclosing_folder.ts";
 import type { FolderContext } from "./client/folder_target.ts";
 import { isReadOnly } from "./client/read_only.ts";
@@ -72,7 +73,7 @@ export function talosctl(
       if (message.includes("kubectl ")) {
         await (await import("./kubernetes/kubectl_context.ts")).findKubectlContext(session);
       }
-      return session.out.withCluster(message);
+      return session.out.withCluster(maskSecrets(message));
     },
   };
 }

@@ -17,7 +17,7 @@
 import { dirname, join } from "node:path/posix";
 import type { Arch } from "$lib/arch/mod.ts";
 import { nodeFs } from "$lib/files/mod.ts";
-import { hideLogins } from "$lib/text/mod.ts";
+import { hideSecrets } from "$lib/text/mod.ts";
 import { BIOS_SECTOR_BYTES } from "./boot_area.ts";
 import { copyDurable, renameDurable, syncDirectory, writeDurable } from "./durable.ts";
 import { findSection } from "./efi_headers.ts";
@@ -303,7 +303,7 @@ const FAILURE_BYTES = 600;
  * @param slot the slot that failed to boot. Undefined if a running release failed
  */
 export function encodeFailure(failure: string, slot?: Slot): Uint8Array<ArrayBuffer> {
-  const text = hideLogins(failure)
+  const text = hideSecrets(failure)
     .replace(/(\b\w+:\/\/)(?:[^\s\/"]*@)?([^\s\/?#"]*)(?:[\/?#](?:[^\s"]*[^\s"':;,.)])?)?/g, "$1$2")
     .replace(/\s+/g, " ");
   const bytes = new Uint8Array(FAILURE_BYTES);

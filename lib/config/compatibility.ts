@@ -2,7 +2,7 @@
 import { X509Certificate } from "node:crypto";
 import { keyMatches, splitCertificates } from "$lib/pki/mod.ts";
 import { CONTAINERD_CONFIG, CONTAINERD_PARTS, plainPath } from "$lib/role/paths.ts";
-import { hideLogin } from "$lib/text/mod.ts";
+import { hideSecrets } from "$lib/text/mod.ts";
 import { isMapping } from "./edit/splice.ts";
 import { DOCKER_HUB_URL, mirrorUrl } from "./endpoint.ts";
 import { type Path, shorten, type Violation, violation } from "./finding.ts";
@@ -268,7 +268,7 @@ function completeEndpoint({ cluster: { controlPlane } }: Mutable<MachineConfig>,
   if (authority.includes("://") || !URL.canParse(url)) return;
   note(
     ["cluster", "controlPlane", "endpoint"],
-    `the Kubernetes API requires https; using ${hideLogin(url)}`,
+    `the Kubernetes API requires https; using ${hideSecrets(url)}`,
   );
   controlPlane.endpoint = url;
 }

@@ -2,10 +2,11 @@
  * The CAs, keys, tokens and passphrases of a configuration, which must not return once replaced.
  */
 import { keyFingerprints } from "$lib/pki/mod.ts";
-import { replaceSecrets } from "./edit/changes.ts";
 import { formatPath, isUnder } from "./finding.ts";
 import { acceptedKeys, KEY_FIELDS, type KeyName } from "./keys.ts";
-import type { MachineConfig, RawConfig } from "./schema/document.ts";
+import type { Field } from "./schema/builder.ts";
+import { document, type MachineConfig, type RawConfig } from "./schema/document.ts";
+import { replaceSecrets } from "./secrets.ts";
 import { encryptedVolumes } from "./volumes.ts";
 
 export interface Credential {
@@ -36,6 +37,27 @@ export function credentialsOf(config: MachineConfig): Credential[] {
     }
   }
   return found;
+}
+
+/** Whether a field is a secret that can't be restored, or a list whose entries have one. */
+function holdsCredential({ node, secret, restorable }: Field): boolean {
+  if (secret) return !restorable;
+  if (node.kind !== "list" || node.item.kind !== "object") return false;
+  return Object.values(node.item.fields).some((one) => one.secret && !one.restorable);
+}
+
+const CLUSTER_CREDENTIALS: readonly string[] = [
+  ...Object.values(KEY_FIELDS).flatMap(({ path, acceptedIn }) => [path, acceptedIn.split(",")[0]!]),
+  ...(["machine", "cluster"] as const).flatMap((section) =>
+    Object.entries<Field>(document.fields[section].node.fields)
+      .flatMap(([key, field]) => holdsCredential(field) ? `${section}.${key}` : [])
+  ),
+];
+
+/** Whether a field, such as `cluster.ca.crt`, belongs to a CA, key or token that nodes share. */
+export function isClusterCredential(field: string): boolean {
+  const dotted = `${field.replaceAll("[", ".")}.`;
+  return CLUSTER_CREDENTIALS.some((path) => dotted.startsWith(`${path}.`));
 }
 
 function fingerprintOf(text: string): string | undefined {

@@ -1,4 +1,4 @@
-import { hideLogin, hideLogins } from "$lib/text/mod.ts";
+import { hideSecrets } from "$lib/text/mod.ts";
 import type { MachineConfig } from "./schema/document.ts";
 
 /** The place of a value in a configuration: keys and list positions from the top. */
@@ -56,7 +56,7 @@ export function isUnder(path: Path, above: Path): boolean {
 
 /** Shortens a value for use in a message, and removes secrets from it. */
 export function shorten(value: string): string {
-  const text = hideKeys(hideLogin(value));
+  const text = hideKeys(value);
   return text.length <= 60 ? text : `${text.slice(0, 57)}...`;
 }
 
@@ -65,16 +65,17 @@ export function shorten(value: string): string {
  * configuration can read these messages.
  */
 export function withoutSecrets<T extends Violation>(found: T): T {
-  return { ...found, message: hideKeys(hideLogins(found.message)) };
+  return { ...found, message: hideKeys(found.message) };
 }
 
-/** 32 bytes in base64, such as the keys of WireGuard, and PEM, also in base64. */
+/**
+ * 32 bytes in base64, and PEM, also in base64. In logs these are mostly fingerprints and
+ * certificates, but a value that validation rejects may be a private key in the wrong field.
+ */
 const KEYS = /(?<![\w+/])[A-Za-z0-9+/]{43}=(?![\w=])|LS0tLS1CRUdJTi[\w+/=]*|-----BEGIN .*/gs;
-/** The form of `machine.token` and `cluster.token`. */
-const TOKENS = /(?<![\w.-])[a-z0-9]{6}\.[a-z0-9]{16}(?![\w.-])/g;
 
 function hideKeys(text: string): string {
-  return text.replace(KEYS, "(key)").replace(TOKENS, "(token)");
+  return hideSecrets(text.replace(KEYS, "(key)"));
 }
 
 /** The platform that a configuration is for. */

@@ -26,13 +26,9 @@ export {
 } from "./device_selector.ts";
 export { configurationMarkdown } from "./docs.ts";
 export {
-  configDiff,
-  encodeRedacted,
   encryptionFault,
   interfaceFault,
   isOtherCluster,
-  REDACTED,
-  replaceSecrets,
   trialFault,
   virtualIps,
   withVirtualIps,
@@ -156,7 +152,13 @@ export {
   type RepairedConfig,
 } from "./validate/repair.ts";
 export { ETCD_FLAGS } from "./validate/cluster_rules.ts";
-export { type Credential, credentialsOf, manifestUrls } from "./credentials.ts";
+export {
+  type Credential,
+  credentialsOf,
+  isClusterCredential,
+  manifestUrls,
+} from "./credentials.ts";
+export { configDiff, encodeRedacted, hasSecret, redactConfig, replaceSecrets } from "./secrets.ts";
 export { acceptedKeys, KEY_FIELDS, type KeyName } from "./keys.ts";
 export type { BackupConfig } from "./schema/backup.ts";
 export { CRYPT_OPTIONS } from "./schema/storage.ts";

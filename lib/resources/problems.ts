@@ -16,7 +16,7 @@ import {
   type ProblemType,
   problemType,
 } from "$lib/problems/mod.ts";
-import { hideLogins } from "$lib/text/mod.ts";
+import { hideSecrets } from "$lib/text/mod.ts";
 import { define } from "./definition.ts";
 
 /** A problem with its start on the monotonic clock, because the wall clock may be set meanwhile. */
@@ -60,8 +60,8 @@ const MAX_DETAIL_LENGTH = 1_000;
 
 /** Returns a problem without logins, and with a detail of limited length. */
 function forReaders(problem: Problem): Problem {
-  const detail = hideLogins(problem.detail).slice(0, MAX_DETAIL_LENGTH);
-  return { ...problem, subject: hideLogins(problem.subject), detail };
+  const detail = hideSecrets(problem.detail).slice(0, MAX_DETAIL_LENGTH);
+  return { ...problem, subject: hideSecrets(problem.subject), detail };
 }
 
 /**

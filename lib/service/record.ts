@@ -8,7 +8,7 @@ import {
   problemId,
   problemText,
 } from "$lib/problems/mod.ts";
-import { hideLogins } from "$lib/text/mod.ts";
+import { hideSecrets } from "$lib/text/mod.ts";
 import { ServiceStateEvent_Action } from "$proto/machine/machine_pb.ts";
 import type { HealthResult, ServiceState } from "./service.ts";
 
@@ -161,7 +161,7 @@ export class ServiceRecord {
    * errors for hours.
    */
   prepare(text: string, cause?: Problem): void {
-    const message = hideLogins(text);
+    const message = hideSecrets(text);
     const start = this.#events.findLastIndex(({ state }) => state !== "Preparing") + 1;
     if (!this.#events.slice(start).some((event) => event.message === message)) {
       this.set("Preparing", message);
@@ -181,7 +181,7 @@ export class ServiceRecord {
     }
     if (healthy) this.failure = undefined;
     const warnings = this.#confirmed(healthy ? problems : []);
-    const message = hideLogins(text || warnings.map(problemText).join("; "));
+    const message = hideSecrets(text || warnings.map(problemText).join("; "));
     const changed = this.#health.unknown || this.#health.healthy !== healthy;
     const warned = text || warnings.map(problemId).join();
     const isNewWarning = healthy && warned !== this.#warned;
@@ -213,7 +213,11 @@ export class ServiceRecord {
    * configuration can read the events.
    */
   #add(text: string): void {
-    const event = { state: this.#state, message: hideLogins(text), atMs: this.options.clock.now() };
+    const event = {
+      state: this.#state,
+      message: hideSecrets(text),
+      atMs: this.options.clock.now(),
+    };
     this.#events = [...this.#events.slice(1 - MAX_STATE_EVENTS), event];
     this.options.onProblems();
     try {

@@ -4,6 +4,14 @@
  *
  * @module
  */
+export {
+  hideSecrets,
+  isNamedSecret,
+  maskSecrets,
+  PRIVATE_KEY,
+  REDACTED,
+  secretsIn,
+} from "./secrets.ts";
 
 /** Returns the message of an `Error`, or any other thrown value as a string. */
 export function messageOf(error: unknown): string {
@@ -43,44 +51,6 @@ export function withoutQuotation(message: string): string {
 /** Replaces control characters other than tabs and line ends. */
 export function printableLines(text: string): string {
   return text.replace(CONTROLS_IN_LINES, "\ufffd");
-}
-
-/** A text in double quotes, or a word. Without a closing quote, the text continues to the end. */
-const PARTS = /"(?:[^"\\]|\\.)*"?|[^\s"]+/gs;
-
-/**
- * Messages are cut after this number of characters. Regular expressions fail for texts of several
- * MB.
- */
-const MAX_MESSAGE = 1 << 20;
-
-/**
- * Removes logins and queries of URLs from a message, and logins in image names. Clients that may
- * not read the configuration can read messages that contain parts of it.
- */
-export function hideLogins(message: string): string {
-  return message.slice(0, MAX_MESSAGE).replace(PARTS, hideLogin);
-}
-
-/** A query, without the punctuation after it. */
-const QUERY = /\?(?:[^\s"]*[^\s"':;,.)])?/;
-
-/** Removes the login and the query of a URL, or the login in an image name. */
-export function hideLogin(text: string): string {
-  const start = text.startsWith('"') ? 1 : 0;
-  const [first = "", ...urls] = text.slice(start).split("://");
-  const rest = urls.map((url) => withoutLogin(url, true).replace(QUERY, ""));
-  return text.slice(0, start) + [withoutLogin(first, false), ...rest].join("://");
-}
-
-function withoutLogin(text: string, isUrl: boolean): string {
-  const end = text.replace(/@sha256:.*$/s, "").lastIndexOf("@");
-  if (end < 0) return text;
-  const [authority = ""] = /^[^/?#]*/.exec(text) ?? [];
-  // The password of an invalid URL can contain a slash. Then it follows the colon instead of a
-  // port.
-  const isLogin = (isUrl && authority.includes("@")) || /^[^:[]+:(?!\d{1,5}$)/.test(authority);
-  return isLogin ? text.slice(end + 1) : text;
 }
 
 /** Returns the first `max` items, followed by one such as `3 more` if it leaves any out. */

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import {
   editDistance,
   formatDuration,
-  hideLogins,
+  hideSecrets,
   limitedList,
   limitedLog,
   limitItems,
@@ -38,20 +38,32 @@ const MESSAGES: readonly [message: string, want: string][] = [
   ['image "me:pw@a.test/b:v1@sha256:0a" is', 'image "a.test/b:v1@sha256:0a" is'],
   ["image a.test:5000/b:v1@sha256:0a is", "image a.test:5000/b:v1@sha256:0a is"],
   ["12:30 [fd00::1]:80 root@a.test /dev/a:b@c", "12:30 [fd00::1]:80 root@a.test /dev/a:b@c"],
+  ["fetch https://me:p w'@a.test/x failed", "fetch https://a.test/x failed"],
+  ["fetch https://me:12/w@a.test/x failed", "fetch https://a.test/x failed"],
+  ["fetch https://me:p?w@a.test/x?a=1 failed", "fetch https://a.test/x failed"],
+  ["get https://a.test/import/abcdefgh12345678.yaml", "get https://a.test/import/******.yaml"],
+  [
+    "bad flag '--db-password=a&b' in “--token=c”",
+    "bad flag '--db-password=******' in “--token=******”",
+  ],
+  ["sent Bearer abcdefgh12345678, abcdef.0123456789abcdef.", "sent Bearer ******, ******."],
+  ["Basic authentication failed", "Basic authentication failed"],
 ];
 for (const [message, want] of MESSAGES) {
-  Deno.test(`hideLogins() shows ${message} without logins and queries`, () => {
-    assert.equal(hideLogins(message), want);
+  Deno.test(`hideSecrets() shows ${message} without secrets`, () => {
+    assert.equal(hideSecrets(message), want);
   });
 }
 
-Deno.test("hideLogins() does not throw for messages of several megabytes", () => {
-  assert.match(hideLogins(`"${"a".repeat(20_000_000)}`), /^"a/);
+Deno.test("hideSecrets() does not throw for messages of several megabytes", () => {
+  assert.match(hideSecrets(`"${"a".repeat(20_000_000)}`), /^"a/);
 });
 
-Deno.test("hideLogins() takes linear time for unterminated quotes", () => {
+Deno.test("hideSecrets() takes linear time for repetitive text", () => {
   const start = performance.now();
-  hideLogins('\\"'.repeat(100_000));
+  for (const part of ['\\"', "://a:b", '"a:', "token", "a=", "://", "://a/", ";s=a://", "eyJ-"]) {
+    hideSecrets(`${part.repeat(50_000)} @`);
+  }
   assert.ok(performance.now() - start < 2_000);
 });
 

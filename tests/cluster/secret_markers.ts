@@ -118,8 +118,7 @@ export async function searchMarkers(cluster: ContainerCluster): Promise<void> {
   assert.equal(await run("support", "support", "-O", archive), 0, ofAdmin.get("support"));
   for (const [name, file] of await readArchive(archive)) outputs.set(`support/${name}`, file);
   ofAdmin.set("console", await cluster.console(node));
-  // The URL of a manifest is no secret field: administrators must see which one fails.
-  for (const [name, text] of ofAdmin) outputs.set(name, text.replaceAll(`${MARKER}manifest`, ""));
+  for (const [name, text] of ofAdmin) outputs.set(name, text);
   assert.deepEqual(leaks(outputs, markersIn(refused)), []);
   // The search would also pass if the calls had failed.
   assert.match(outputs.get("log machined")!, /configuration replaced via the API/);

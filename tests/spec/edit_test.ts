@@ -97,7 +97,7 @@ async function setUp(nodes: readonly string[] = [], pending?: string, onApply = 
       check({ data }, { requestHeader }) {
         const text = new TextDecoder().decode(data);
         const result = {
-          diff: text === CONFIG ? "" : "@@ -1 +1 @@\n-abc\n+xyz\n",
+          diff: text === CONFIG ? "" : "@@ -1 +1 @@\n-abc\n+https://me:password@xyz\n",
           refusal: text.includes("refused") ? "this node keeps nothing" : "",
           warnings: ["old", "odd"],
           valueWarnings: ["old"],
@@ -434,7 +434,7 @@ Deno.test("talosctl patch --dry-run shows the diff and the reason for a rejectio
   const fine = await it.run(["patch", "mc", "--immediate", "--dry-run", "-p", PATCH]);
   assert.deepEqual(fine, {
     code: 0,
-    stdout: "10.0.0.2:\n@@ -1 +1 @@\n-abc\n+xyz\n",
+    stdout: "10.0.0.2:\n@@ -1 +1 @@\n-abc\n+https://******@xyz\n",
     stderr: "10.0.0.2: odd\n",
   });
   const refused = await it.run(["patch", "mc", "--dry-run", "-p", PATCH.replace("xyz", "refused")]);

@@ -132,3 +132,37 @@ export function markersIn(text: string): string[] {
   const values = secretValues(text).map(([, value]) => value);
   return [MARKER, ...values.map((value) => value.startsWith("-----BEGIN") ? btoa(value) : value)];
 }
+
+/** Passwords that end a URL's credentials early for a naive parser. */
+const ODD_PASSWORDS = ["", "/", "?", "#", "@", " ", '"', "'", "\\", "://", "@a b", "%2F"]
+  .map((odd) => `${MARKER}${odd}${MARKER}`).concat(`123/${MARKER}`, `12#${MARKER}`);
+
+/** Merge patches that have a secret in a field that the schema does not call secret. */
+export const EMBEDDED_SECRETS: readonly object[] = [
+  ...ODD_PASSWORDS.map((password) => mirror(`https://bot:${password}@mirror.example`)),
+  mirror(`https://${MARKER}@mirror.example`),
+  mirror(`https://mirror.example/v2?sig=${MARKER}`),
+  { machine: { registries: { config: { [`https://bot:${MARKER}@a.example`]: { auth: {} } } } } },
+  { machine: { registries: { mirrors: { [`bot:${MARKER}@a.example`]: { endpoints: ["a"] } } } } },
+  { machine: { install: { image: `bot:${MARKER}@a.example/installer:v1` } } },
+  ...[
+    `talos.config=https://a.example/${MARKER}`,
+    `ds=nocloud;s=https://a.example/${MARKER}/`,
+    `proxy=bot:${MARKER}@a.example:3128`,
+    `rd.iscsi.password=${MARKER}&${MARKER}`,
+    `api_key="${MARKER} ${MARKER}"`,
+  ].map((argument) => ({ machine: { install: { extraKernelArgs: [argument] } } })),
+  { machine: { kubelet: { extraArgs: { "license-key": MARKER } } } },
+  { machine: { kubelet: { extraConfig: { staticPodURLHeader: { "X-Who": [MARKER] } } } } },
+  { machine: { nodeAnnotations: { "a.example/api-token": MARKER } } },
+  { cluster: { apiServer: { extraArgs: { "oidc-client-secret": MARKER } } } },
+  { cluster: { etcd: { extraArgs: { "discovery-password": MARKER } } } },
+  { cluster: { scheduler: { config: { extenders: [{ urlPrefix: `http://a:${MARKER}@b` }] } } } },
+  { cluster: { scheduler: { config: { env: [{ name: "DB_PASSWORD", value: MARKER }] } } } },
+  { cluster: { extraManifests: [`https://a.example/a.yaml?private_token=${MARKER}`] } },
+  { cluster: { extraManifests: [`https://a.example/v3/import/${MARKER}abcdefgh_c-m.yaml`] } },
+];
+
+function mirror(endpoint: string): object {
+  return { machine: { registries: { mirrors: { "docker.io": { endpoints: [endpoint] } } } } };
+}

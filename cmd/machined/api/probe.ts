@@ -9,7 +9,7 @@ import { type AccessRole, roleFault } from "$lib/access/mod.ts";
 import { unlessAborted } from "$lib/clock/mod.ts";
 import { reasonOf, type UnreachableCause, UnreachableError } from "$lib/http/mod.ts";
 import { proxyFor } from "$lib/http/proxy.ts";
-import { hideLogins } from "$lib/text/mod.ts";
+import { hideSecrets } from "$lib/text/mod.ts";
 import { ping } from "../probes/packets.ts";
 import { type Environment, outsideClient } from "../settings/environment.ts";
 
@@ -43,7 +43,7 @@ export function parseTarget(text: string): ProbeTarget {
     (isUrl ? /^https?:$/.test(url.protocol) : url.pathname + url.search + url.hash === "");
   if (!isValid) {
     throw new ConnectError(
-      `Cannot probe "${hideLogins(text)}": expected HOST, HOST:PORT, or an http or https URL ` +
+      `Cannot probe "${hideSecrets(text)}": expected HOST, HOST:PORT, or an http or https URL ` +
         "without credentials",
       Code.InvalidArgument,
     );
@@ -232,7 +232,7 @@ async function* httpSteps(
     await response.body?.cancel();
   } catch (error) {
     // The runtime names the URL, whose query can be a secret.
-    const detail = hideLogins(reasonOf(error).replaceAll(url.href, url.origin));
+    const detail = hideSecrets(reasonOf(error).replaceAll(url.href, url.origin));
     const remedy = TLS_REMEDIES[new UnreachableError(detail).kind];
     return yield remedy
       ? {

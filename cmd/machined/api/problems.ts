@@ -12,7 +12,7 @@ import { readNodeList } from "$lib/health/mod.ts";
 import { type Problem, problemRemedy } from "$lib/problems/mod.ts";
 import { ConfigChange, currentProblems, NODE_UPGRADE, UpgradeStatus } from "$lib/resources/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
-import { hideLogins, limitItems, messageOf } from "$lib/text/mod.ts";
+import { hideSecrets, limitItems, messageOf } from "$lib/text/mod.ts";
 import { buildInfo } from "$lib/version/mod.ts";
 import { EtcdState, type InspectService, type MembersSchema } from "$proto/inspect/inspect_pb.ts";
 import { currentTrial } from "../config/change_status.ts";
@@ -224,7 +224,7 @@ async function recentChanges(
   clock = systemClock,
 ) {
   const change = (kind: string, description: string, ageMs: number) => (
-    { kind, description: hideLogins(description), age: durationFromMs(Math.round(ageMs)) }
+    { kind, description: hideSecrets(description), age: durationFromMs(Math.round(ageMs)) }
   );
   const upgrade = await state.resource(UpgradeStatus, NODE_UPGRADE);
   // The resource changes when the release of this boot passes its trial.

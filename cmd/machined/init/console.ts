@@ -5,7 +5,7 @@ import { pollPause, systemClock } from "$lib/clock/mod.ts";
 import { type Problem, PROBLEM_TYPES, problemRemedy } from "$lib/problems/mod.ts";
 // Not from mod.ts, whose protobuf types would be loaded before the first daemons start.
 import { LogStore } from "$lib/service/logs.ts";
-import { hideLogins } from "$lib/text/mod.ts";
+import { hideSecrets } from "$lib/text/mod.ts";
 import type { SequenceReport } from "./sequencer.ts";
 
 const encoder = new TextEncoder();
@@ -89,7 +89,7 @@ export function machineLog(
 ): (line: string) => void {
   const append = logs.writer(MACHINED_LOG);
   return (message) => {
-    const line = hideLogins(message);
+    const line = hideSecrets(message);
     append(`${new Date().toISOString()} ${line}`);
     try {
       record(`[talos] ${line.slice(0, MAX_RECORD)}`);
@@ -120,7 +120,7 @@ export class Stage {
     else if (report.error) {
       this.#failedSequence = report.name;
       this.name = `${report.name} failed`;
-      this.lastError = hideLogins(report.error.message);
+      this.lastError = hideSecrets(report.error.message);
     } else this.name = report.name === "boot" ? "running" : `${report.name} done`;
   }
 }

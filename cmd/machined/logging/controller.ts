@@ -4,7 +4,7 @@ import { logEndpoint, type MachineConfig } from "$lib/config/mod.ts";
 import { type Controller, type ControllerRuntime, shared, weak } from "$lib/cosi/mod.ts";
 import { ACTIVE_CONFIG, ProblemResource, putProblems } from "$lib/resources/mod.ts";
 import { type LogStore, MAX_LINE_BYTES } from "$lib/service/mod.ts";
-import { hideLogin, messageOf } from "$lib/text/mod.ts";
+import { hideSecrets, messageOf } from "$lib/text/mod.ts";
 import { MachineConfigResource } from "../config/store.ts";
 import { bootTimeMs, type KmsgSource, readRecord } from "../process/kmsg.ts";
 import { kernelMessage, serviceMessage } from "./messages.ts";
@@ -90,7 +90,7 @@ function start(
     }
     logs.listen(add, signal);
   }
-  return { subject: hideLogin(url), sender, stop };
+  return { subject: hideSecrets(url), sender, stop };
 }
 
 async function followKernel(kmsg: KmsgSource, sender: Sender, signal: AbortSignal): Promise<void> {

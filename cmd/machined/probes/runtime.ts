@@ -4,7 +4,7 @@ import { parseReference, pullProblem } from "$lib/containerd/mod.ts";
 import { type KubeNode, type Pod, PROBE_NAMESPACE, quotable } from "$lib/kube/mod.ts";
 import { type Advice, advice, type Problem, problemType, pullAdvice } from "$lib/problems/mod.ts";
 import { lastOutput } from "$lib/service/mod.ts";
-import { hideLogins } from "$lib/text/mod.ts";
+import { hideSecrets } from "$lib/text/mod.ts";
 import { exemptNamespaces, skippedTextWithHint } from "$lib/workloads/mod.ts";
 import { ContainerState } from "$proto/runtime/runtime_pb.ts";
 import { isStatic, readySandboxes } from "../containers/stop_pods.ts";
@@ -142,7 +142,9 @@ export function pullRoute({ machine }: MachineConfig, registry: string, error: s
   const notes: string[] = [];
   if (endpoints.length > 0 && error.endsWith("not found")) {
     notes.push(
-      `the response was HTTP 404, and the registry's mirror is ${hideLogins(endpoints.join(", "))}`,
+      `the response was HTTP 404, and the registry's mirror is ${
+        hideSecrets(endpoints.join(", "))
+      }`,
     );
   }
   if (proxies.length > 0) notes.push(`machine.env sets ${proxies.join(" and ")}`);

@@ -9,7 +9,7 @@ import type { KernelCmdline } from "$lib/cmdline/mod.ts";
 import { put, type State } from "$lib/cosi/mod.ts";
 import { NODE_UPGRADE, UpgradeStatus, type UpgradeStatusSpec } from "$lib/resources/mod.ts";
 import type { EventRing } from "$lib/service/mod.ts";
-import { hideLogins, logChanges, messageOf } from "$lib/text/mod.ts";
+import { hideSecrets, logChanges, messageOf } from "$lib/text/mod.ts";
 import { MS, whileMounted } from "$ffi/mount.ts";
 import { Code } from "$proto/common/common_pb.ts";
 import { SequenceEvent_Action, SequenceEventSchema } from "$proto/machine/machine_pb.ts";
@@ -162,7 +162,7 @@ export class Releases {
       );
       this.#startTrial(version);
     }
-    const message = hideLogins(failureOf(bootState));
+    const message = hideSecrets(failureOf(bootState));
     if (message) {
       log(
         `${message}; ${version} is running ` +
@@ -298,7 +298,7 @@ export class Releases {
       state,
       other: entryOf(entries, otherSlot(slots.running))?.version ?? "",
       message,
-      ...record?.state === "failed" && { cause: hideLogins(record.cause ?? "") },
+      ...record?.state === "failed" && { cause: hideSecrets(record.cause ?? "") },
     };
     await put(this.#deps.state, UpgradeStatus, NODE_UPGRADE, spec);
   }
@@ -306,7 +306,7 @@ export class Releases {
 
 function failedUpgradeOf(record: UpgradeRecord | undefined): string {
   if (record?.state !== "failed") return "";
-  const cause = hideLogins(record.cause ?? "unknown cause");
+  const cause = hideSecrets(record.cause ?? "unknown cause");
   return `the last upgrade, to ${record.version}, failed: ${cause}`;
 }
 

@@ -2,7 +2,7 @@
 import { ConnectError } from "@connectrpc/connect";
 import { SerialQueue } from "$lib/clock/mod.ts";
 import { configDiff, type MachineConfig, planChange, trialFault } from "$lib/config/mod.ts";
-import { formatDuration, hideLogins, messageOf } from "$lib/text/mod.ts";
+import { formatDuration, hideSecrets, messageOf } from "$lib/text/mod.ts";
 import { invalid, precondition, refusing, STATE_CLOSED } from "../config/refusals.ts";
 import {
   advance,
@@ -404,5 +404,5 @@ export class ConfigChanges {
 }
 
 function boundedCause(reason: string): string {
-  return hideLogins(reason).slice(0, MAX_CAUSE_LENGTH);
+  return hideSecrets(reason).slice(0, MAX_CAUSE_LENGTH);
 }

@@ -11,7 +11,7 @@ import {
   type SecretsBundle,
 } from "$lib/config/mod.ts";
 import { statIfPresent } from "$lib/files/mod.ts";
-import { messageOf } from "$lib/text/mod.ts";
+import { maskSecrets, messageOf } from "$lib/text/mod.ts";
 import type { Host } from "../host.ts";
 import type { Target } from "../client/target.ts";
 import { adminCredentials, nodeEndpoint, readSecretsText } from "./access.ts";
@@ -37,7 +37,7 @@ export interface Folder extends ClusterFile {
   render(node: FolderNode, options?: RenderOptions): Rendered;
   /**
    * Hides secrets in a text: those of the cluster, the values from SOPS and from the template
-   * function `env`, and whatever templates have derived from them.
+   * function `env`, whatever templates have derived from them, and what `maskSecrets()` finds.
    */
   redact(text: string): string;
   /**
@@ -137,13 +137,16 @@ export async function openFolder(
   return folder;
 }
 
-/** Returns a function that hides `fixed`, and the values that `growing` has when it is called. */
+/**
+ * Returns a function that hides `fixed`, the values that `growing` has when it is called, and all
+ * secrets that can be recognized by their form.
+ */
 function growingRedactor(growing: ReadonlySet<string>, fixed: readonly string[]) {
   const create = () => ({ size: growing.size, redact: redactor([...growing, ...fixed]) });
   let latest = create();
   return (text: string): string => {
     if (latest.size !== growing.size) latest = create();
-    return latest.redact(text);
+    return maskSecrets(latest.redact(text));
   };
 }
 

@@ -1,8 +1,7 @@
 /** Reads files that SOPS may have encrypted, and keeps their plain values out of the output. */
 import { parseAllDocuments } from "yaml";
 import { childOf } from "$lib/config/edit/merge.ts";
-import { REDACTED } from "$lib/config/mod.ts";
-import { base64 } from "$lib/text/mod.ts";
+import { base64, hideSecrets, maskSecrets, REDACTED } from "$lib/text/mod.ts";
 import { yamlValue } from "$lib/yaml_faults/mod.ts";
 import { readText } from "../files.ts";
 import type { Host } from "../host.ts";
@@ -110,11 +109,13 @@ const SHORT = 6;
 
 /**
  * Returns a function that hides these values in a text, even if they are quoted, encoded in base64,
- * or shortened by a message.
+ * shortened by a message, or already partly hidden.
  */
 export function redactor(values: readonly string[]): (text: string) => string {
   const forms = values.filter((value) => !/^(true|false)$/.test(value))
     .flatMap((value) => [base64(value), ...value.split("\n").map((line) => line.trim())])
+    .flatMap((value) => [value, maskSecrets(value), hideSecrets(value)])
+    .filter((value) => value !== REDACTED)
     .filter((value) => /[\p{L}\d]/u.test(value) || value.length >= SHORT)
     .flatMap((value) => [value, JSON.stringify(value).slice(1, -1), value.replaceAll("'", "''")])
     .flatMap((value) => [value, `${value.slice(0, 57)}...`, `${value.slice(0, 7)}...`]);

@@ -8,6 +8,7 @@ import {
   etcdMinorVersion,
   formatFinding,
   formatPath,
+  isClusterCredential,
   isControlPlane,
   kubernetesVersionFault,
   type MachineConfig,
@@ -24,7 +25,6 @@ import { IMAGE_PREFIX } from "$lib/version/mod.ts";
 import { lacksMirror } from "../folder/checks.ts";
 import { factoryId } from "../folder/import/installer.ts";
 import { ineffectiveSettings } from "../folder/import/machine_file.ts";
-import { isSecretField } from "../rollout/change.ts";
 import { type EtcdFacts, type Fact, supportedPart } from "./facts.ts";
 import { change, type Finding, obstacle, ownNode, type Subject, unchecked } from "./subject.ts";
 
@@ -96,7 +96,7 @@ export function checkDifferences({ node, live, file: { path, config } }: Subject
   const findings: Finding[] = [];
   const fields = planChange(live, config).map((one) => formatPath(one.path))
     .filter((field) => field !== "cluster.etcd.image");
-  const secrets = fields.filter(isSecretField);
+  const secrets = fields.filter(isClusterCredential);
   const clusterWide = fields.filter((field) => CLUSTER_WIDE.test(field));
   if (secrets.length > 0) {
     const names = limitedList(secrets, MAX_FIELDS);

@@ -2,6 +2,7 @@ import { create } from "@bufbuild/protobuf";
 import { durationFromMs } from "@bufbuild/protobuf/wkt";
 import { flag, formatDuration, UsageError } from "$lib/cli/mod.ts";
 import type { ParsedConfig } from "$lib/config/mod.ts";
+import { maskSecrets } from "$lib/text/mod.ts";
 import {
   type Check,
   CheckSchema,
@@ -400,7 +401,8 @@ async function dryRun(
   for (const { node, message } of answers) {
     const { diff, refusal, effects, reboots } = message;
     for (const warning of changeWarnings(message)) out.note(`${node}: ${warning}`);
-    out.line(diff === "" ? `${node}: no changes` : `${node}:\n${diff.trimEnd()}`);
+    // The node may run a release that recognizes fewer secrets.
+    out.line(diff === "" ? `${node}: no changes` : `${node}:\n${maskSecrets(diff).trimEnd()}`);
     for (const line of effects) out.line(out.withCluster(line));
     if (reboots && !refusal) out.line("the node would reboot");
     if (refusal) refusals.push({ node, reason: `the change would be rejected: ${refusal}` });

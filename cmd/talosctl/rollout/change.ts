@@ -3,6 +3,7 @@ import {
   currentConfig,
   formatPath,
   hasRisk,
+  isClusterCredential,
   type MachineConfig,
   parseConfig,
   planChange,
@@ -58,28 +59,11 @@ export function describeEdit(
   };
 }
 
-const SECRET_FIELDS = [
-  "ca",
-  "acceptedCAs",
-  "token",
-  "aggregatorCA",
-  "serviceAccount",
-  String.raw`etcd\.ca`,
-  String.raw`\w+EncryptionSecret`,
-  "encryptionKeys",
-];
-const SECRET = new RegExp(String.raw`^(machine|cluster)\.(${SECRET_FIELDS.join("|")})\b`);
-
-/** Whether a field holds one of the cluster's keys or tokens. */
-export function isSecretField(field: string): boolean {
-  return SECRET.test(field);
-}
-
 function permanentPart(plan: readonly PlannedChange[]): string | undefined {
   for (const { path, lasting } of plan) {
     const field = formatPath(path);
     if (lasting !== undefined) return `the change to ${field} is irreversible`;
-    if (isSecretField(field)) return `${field} is a key or a token`;
+    if (isClusterCredential(field)) return `${field} is a key or a token`;
   }
   return undefined;
 }

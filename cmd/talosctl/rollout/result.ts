@@ -1,5 +1,5 @@
 /** How a run has ended, as text and for `--output json`. */
-import { limitItems } from "$lib/text/mod.ts";
+import { limitItems, maskSecrets } from "$lib/text/mod.ts";
 import type { Printer } from "../output/printer.ts";
 
 /**
@@ -98,7 +98,7 @@ export function refusedRun(cause: string): RunResult {
 export function printResult(
   out: Printer,
   result: RunResult,
-  redact: (text: string) => string = (text) => text,
+  redact: (text: string) => string = maskSecrets,
 ): void {
   const show = (text: string) => out.withCluster(redact(text));
   const shown = {

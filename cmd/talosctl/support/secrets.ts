@@ -5,10 +5,10 @@ import {
   encodeRedacted,
   manifestUrls,
   parseConfig,
-  REDACTED,
-  replaceSecrets,
+  type Path,
+  redactConfig,
 } from "$lib/config/mod.ts";
-import { hideLogins } from "$lib/text/mod.ts";
+import { isNamedSecret, maskSecrets, PRIVATE_KEY, REDACTED, secretsIn } from "$lib/text/mod.ts";
 
 /** Minimum length of a secret to hide. Shorter values would match everywhere. */
 const MIN_LENGTH = 4;
@@ -25,24 +25,11 @@ const MAX_ENCODED_BYTES = 8_192;
 const FREE_TEXT =
   /^machine\.(env|extensionServices|files|logging|pods)\.|^cluster\.inlineManifests\./;
 
-const SECRET_NAME = "(?:password|passwd|passphrase|secret|token|(?:api|access|[_-])key)";
-/** `name: value` or `name=value` in a configuration or a file. */
-const NAMED_VALUE = new RegExp(`${SECRET_NAME}["']?[ \\t]*[:=][ \\t]*["']?([^\\s"',]+)`, "gi");
-const URL_PASSWORD = /:\/\/[^\s/:@]*:([^\s@]+)@/g;
+/** `name: value` or `name=value` in a file. */
+const NAMED_VALUE = /(?<![\w.-])([\w.-]+)["']?[ \t]*[:=][ \t]*["']?(?=([^\s"',]+))/g;
 /** A word in base64 or hexadecimal. */
 const WORD = /[\w+/-]{12,}={0,2}/g;
-const PRIVATE_KEY = /-----BEGIN [A-Z0-9 ]*PRIVATE KEY-----(?:[\w\s+/=\\]*-----END [A-Z0-9 ]+-+)?/g;
 const CERTIFICATES = /^(-----BEGIN CERTIFICATE-----[\w\s+/=]+-----END CERTIFICATE-----\s*)+$/;
-
-/** Secrets that no configuration lists: earlier ones, and those that Kubernetes has issued. */
-const FORMS: readonly RegExp[] = [
-  PRIVATE_KEY,
-  // JSON web tokens, and tokens of nodes.
-  /\beyJ[\w-]{8,}\.[\w-]{8,}\.[\w-]*/g,
-  /(?<![\w.-])[a-z0-9]{6}\.[a-z0-9]{16}(?![\w-])/g,
-  /(?<=\b(?:Bearer|Basic) )[\w+/.~-]{12,}=*/g,
-  new RegExp(`(?<=${SECRET_NAME}=)[^\\s"'&]+`, "gi"),
-];
 
 /** The secrets of a cluster. Add those of all nodes first: one node can log those of another. */
 export class Secrets {
@@ -58,32 +45,17 @@ export class Secrets {
     const parsed = parseConfig(text, { own: true });
     const config = parsed.config ?? parsed.raw;
     if (!config) return undefined;
-    const redacted = replaceSecrets(config, (value, path) => {
-      const field = path.join(".");
-      if (!FREE_TEXT.test(field)) this.#add(value, MIN_LENGTH);
-      else if (!/^machine\.env\.no_proxy$/i.test(field)) this.#addText(value);
-      if (field.startsWith("machine.pods.")) {
-        this.#addNamed(value.replace(/"name":"([^"]+)","value":/g, "$1="));
-      }
-      if (path.at(-2) === "environment") this.#addText(value.replace(/^[^=]*=/, ""));
-      // A token begins with its ID, and the value of a header with its scheme.
-      if (/token$|Headers\./.test(field)) this.#add(value.split(/[. ]/).at(-1)!, MIN_TEXT_LENGTH);
-      if (field.endsWith(".auth")) this.#add(decode(value).replace(/^[^:]*:/, ""), MIN_LENGTH);
-      this.#addKeys(value);
-      return REDACTED;
+    const redacted = redactConfig(config, ({ value, masked, path, field }) => {
+      if (field) this.#addField(value, path);
+      else if (masked === REDACTED) this.#addWithScheme(value);
+      else this.#addNamed(value);
+      this.addConfigUrls(value);
+      return masked;
     });
     for (const url of manifestUrls(config)) {
       this.#add(/\/\/[^/]+\/([^?#]*)/.exec(url)?.[1] ?? "", MIN_TEXT_LENGTH);
     }
-    const headers = config.machine?.kubelet?.extraConfig?.staticPodURLHeader;
-    for (const value of Object.values(headers ?? {}).flat()) {
-      for (const part of [`${value}`, `${value}`.split(" ").at(-1)!]) this.#add(part, MIN_LENGTH);
-    }
-    const result = encodeRedacted(redacted);
-    // Such as a flag in `extraArgs`.
-    this.#addNamed(result.replaceAll(REDACTED, ""));
-    this.addConfigUrls(result);
-    return result;
+    return encodeRedacted(redacted);
   }
 
   /** Adds the URLs in kernel arguments whose servers hand out the configuration. */
@@ -94,11 +66,9 @@ export class Secrets {
   /** Returns `text` with asterisks instead of secrets. */
   hide(text: string): string {
     this.#sorted ??= [...this.#spellings].sort((a, b) => b.length - a.length);
-    let rest = FORMS.reduce((rest, form) => rest.replace(form, REDACTED), text);
+    let rest = text.replace(PRIVATE_KEY, REDACTED).split("\n").map(maskSecrets).join("\n");
     for (const secret of this.#sorted) rest = rest.replaceAll(secret, REDACTED);
-    return rest.replace(WORD, (word) => this.#isSecret(word) ? REDACTED : word).split("\n")
-      .map((line) => /[@?]/.test(line) && line.includes("://") ? hideLogins(line) : line)
-      .join("\n");
+    return rest.replace(WORD, (word) => this.#isSecret(word) ? REDACTED : word);
   }
 
   /** Whether a word has a part of a secret, or encodes a text with one, such as a kubeconfig. */
@@ -113,6 +83,26 @@ export class Secrets {
       .some((text) => this.hide(text) !== text);
   }
 
+  /** Adds the value of a field that the schema marks as secret. */
+  #addField(value: string, path: Path): void {
+    const field = path.join(".");
+    if (!FREE_TEXT.test(field)) this.#add(value, MIN_LENGTH);
+    else if (!/^machine\.env\.no_proxy$/i.test(field)) this.#addText(value);
+    if (field.startsWith("machine.pods.")) {
+      this.#addNamed(value.replace(/"name":"([^"]+)","value":/g, "$1="));
+    }
+    if (path.at(-2) === "environment") this.#addText(value.replace(/^[^=]*=/, ""));
+    if (/token$|Headers\./.test(field)) this.#addWithScheme(value);
+    if (field.endsWith(".auth")) this.#add(decode(value).replace(/^[^:]*:/, ""), MIN_LENGTH);
+    this.#addKeys(value);
+  }
+
+  /** Adds a value and its last part: a token begins with its ID, and a header with its scheme. */
+  #addWithScheme(value: string): void {
+    this.#add(value, MIN_LENGTH);
+    this.#add(value.split(/[. ]/).at(-1)!, MIN_TEXT_LENGTH);
+  }
+
   #addText(text: string): void {
     this.#add(text.trim(), MIN_TEXT_LENGTH);
     this.#addNamed(text);
@@ -122,8 +112,13 @@ export class Secrets {
   }
 
   #addNamed(text: string): void {
-    for (const [, value = ""] of text.matchAll(NAMED_VALUE)) this.#add(value, MIN_TEXT_LENGTH);
-    for (const [, value = ""] of text.matchAll(URL_PASSWORD)) this.#add(value, MIN_LENGTH);
+    for (const [, name = "", value = ""] of text.matchAll(NAMED_VALUE)) {
+      if (isNamedSecret(name, value)) this.#add(value, MIN_TEXT_LENGTH);
+    }
+    for (const secret of secretsIn(text)) {
+      const isPassword = text.includes(`:${secret}@`);
+      if (!secret.startsWith("-----")) this.#add(secret, isPassword ? MIN_LENGTH : MIN_TEXT_LENGTH);
+    }
   }
 
   /** Adds the lines and the bytes of private keys, and the bytes of a key in base64. */
@@ -140,6 +135,9 @@ export class Secrets {
     this.#sorted = undefined;
     this.#spellings.add(secret).add(JSON.stringify(secret).slice(1, -1))
       .add(encodeURIComponent(secret.toWellFormed()));
+    // hide() looks for these only after it has masked what it recognizes by form.
+    const masked = maskSecrets(secret);
+    if (masked.includes("/")) this.#spellings.add(masked);
     // Certificates begin like keys, and must stay.
     if (!secret.includes("-----BEGIN")) this.#addBytes(Buffer.from(secret));
   }

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { configDiff } from "../edit/changes.ts";
+import { configDiff } from "../secrets.ts";
 import { merged } from "../edit/merge.ts";
 import { applyPatch, parsePatch } from "../edit/patch.ts";
 import { createSecrets } from "../generate/secrets.ts";

@@ -1,11 +1,8 @@
-import { base64, COPY_VAR } from "$lib/text/mod.ts";
+import { COPY_VAR } from "$lib/text/mod.ts";
 import { type LinkFacts, selectDevices } from "../device_selector.ts";
-import { encodeConfig } from "../encode.ts";
-import { formatPath, type Path } from "../finding.ts";
-import type { Field, SchemaNode } from "../schema/builder.ts";
-import { document, type MachineConfig, type RawConfig } from "../schema/document.ts";
+import { formatPath } from "../finding.ts";
+import type { MachineConfig } from "../schema/document.ts";
 import { configuredVolumes, encryptedVolumes, type EncryptionKey, keyKind } from "../volumes.ts";
-import { unifiedDiff } from "./diff.ts";
 import { planChange } from "./plan.ts";
 
 type Interfaces = NonNullable<NonNullable<MachineConfig["machine"]["network"]>["interfaces"]>;
@@ -206,30 +203,6 @@ export function trialFault(current: MachineConfig, next: MachineConfig): string 
     "may load a different one at each boot; set persist: true";
 }
 
-/** Returns a unified diff of two configurations in which secrets are hidden. */
-export function configDiff(current: RawConfig, next: RawConfig): string {
-  const secrets = new Map<string, string>();
-  const before = replaceSecrets(current, (value, path) => {
-    secrets.set(formatPath(path), value);
-    return REDACTED;
-  });
-  const after = replaceSecrets(next, (value, path) => {
-    const known = secrets.get(formatPath(path));
-    return known === undefined || known === value ? REDACTED : CHANGED;
-  });
-  return unifiedDiff(encodeRedacted(before), encodeRedacted(after));
-}
-
-/**
- * Encodes a configuration whose secrets are replaced. The marks stay readable in fields of base64.
- */
-export function encodeRedacted(config: RawConfig): string {
-  return [CHANGED, REDACTED].reduce(
-    (text, mark) => text.replaceAll(base64(mark), `"${mark}"`),
-    encodeConfig(config, { comments: false }),
-  );
-}
-
 /** Values that all members of a cluster share. */
 const SHARED: readonly ((config: MachineConfig) => string | undefined)[] = [
   ({ machine }) => machine.ca?.crt,
@@ -246,58 +219,4 @@ export function isOtherCluster(current: MachineConfig, next: MachineConfig): boo
   const pairs = SHARED.map((of) => [of(current), of(next)] as const)
     .filter(([a, b]) => a !== undefined && b !== undefined);
   return pairs.length > 0 && pairs.every(([a, b]) => a !== b);
-}
-
-/** Replaces secrets in diffs. */
-export const REDACTED = "******";
-const CHANGED = `${REDACTED} (changed)`;
-
-/** `field` is the one with `secret: true` that contains the value. */
-type Replacer = (value: string, path: Path, field: Field) => string;
-
-/** Returns a copy in which each non-empty secret is replaced by the result of `instead`. */
-export function replaceSecrets(
-  config: RawConfig,
-  instead: Replacer,
-): RawConfig {
-  return walk(document, config, [], undefined, instead) as RawConfig;
-}
-
-function walk(
-  node: SchemaNode,
-  value: unknown,
-  path: Path,
-  secret: Field | undefined,
-  instead: Replacer,
-): unknown {
-  if (value === undefined) return undefined;
-  switch (node.kind) {
-    case "scalar":
-      return secret && typeof value === "string" && value !== ""
-        ? instead(value, path, secret)
-        : value;
-    case "list":
-      return (value as unknown[]).map((item, i) =>
-        walk(node.item, item, [...path, i], secret, instead)
-      );
-    case "map":
-      return mapValues(
-        value,
-        (key, item) => walk(node.value, item, [...path, key], secret, instead),
-      );
-    case "object": {
-      const fields: Readonly<Record<string, Field>> = node.fields;
-      return mapValues(value, (key, item) => {
-        const field = fields[key];
-        if (!field) return item;
-        return walk(field.node, item, [...path, key], secret ?? (field.secret && field), instead);
-      });
-    }
-  }
-}
-
-function mapValues(value: unknown, change: (key: string, item: unknown) => unknown): unknown {
-  return Object.fromEntries(
-    Object.entries(value as Record<string, unknown>).map(([key, item]) => [key, change(key, item)]),
-  );
 }

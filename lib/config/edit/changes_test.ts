@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import type { MachineConfig } from "../schema/document.ts";
-import { configDiff, interfaceFault, trialFault, withVirtualIps } from "./changes.ts";
+import { configDiff } from "../secrets.ts";
+import { interfaceFault, trialFault, withVirtualIps } from "./changes.ts";
 
 const CONFIG: MachineConfig = {
   version: "v1alpha1",

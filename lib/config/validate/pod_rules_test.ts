@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { configDiff } from "../edit/changes.ts";
+import { configDiff } from "../secrets.ts";
 import { encodeConfig } from "../encode.ts";
 import { parseConfig } from "../parse.ts";
 import { validateConfig } from "./validate.ts";

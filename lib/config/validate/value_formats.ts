@@ -32,7 +32,7 @@ function format(requirement: string, valid: (value: string) => boolean): Format 
 }
 
 /** Returns a URL without user name and password. */
-export function withoutLogin(url: string): string {
+function withoutLogin(url: string): string {
   return url.replace(/^(\w+:\/\/)?.*@/s, "$1");
 }
 

@@ -20,14 +20,8 @@ import {
 } from "../finding.ts";
 import { mirrorUrl } from "../endpoint.ts";
 import type { MachineConfig } from "../schema/document.ts";
-import {
-  type Format,
-  FORMATS,
-  isCertificate,
-  isPrivateKey,
-  PEM_FORMATS,
-  withoutLogin,
-} from "./value_formats.ts";
+import { isSecretPath } from "../secrets.ts";
+import { type Format, FORMATS, isCertificate, isPrivateKey, PEM_FORMATS } from "./value_formats.ts";
 
 /** Each value must have the format that the program that uses it accepts. */
 export const formats: Rule = {
@@ -60,8 +54,7 @@ function* violations(
       const key = String(path.at(-1));
       const fault = check(keys ? key : String(value), key);
       if (fault === undefined) continue;
-      const text = URLS.test(pattern) ? withoutLogin(String(value)) : String(value);
-      const shown = keys || isSecret(pattern) ? "" : ` ${JSON.stringify(shorten(text))}:`;
+      const shown = keys || isSecretPath(path) ? "" : ` ${JSON.stringify(shorten(String(value)))}:`;
       yield { path, message: `${formatPath(path)}:${shown} ${fault}` };
     }
   }
@@ -71,13 +64,6 @@ function* violations(
 function documented(pattern: string): string {
   return pattern.replace(/(\[\]|\.<\w+>)!?$/, "");
 }
-
-function isSecret(pattern: string): boolean {
-  return /\.(crt|key|ca|auth)$|machine\.env|Headers/.test(pattern);
-}
-
-/** Fields with URLs that may have a login. Messages about them appear in logs. */
-const URLS = /\.(endpoints|extraManifests|urls)\[\]$/;
 
 /** Yields the values at a schema path. Absent optional values have none. */
 function* valuesAt(

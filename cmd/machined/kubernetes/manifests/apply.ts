@@ -38,7 +38,7 @@ import {
   type SystemManifestsConfig,
   VERSION_MANIFEST,
 } from "$lib/resources/mod.ts";
-import { hideLogin, messageOf } from "$lib/text/mod.ts";
+import { hideSecrets, messageOf } from "$lib/text/mod.ts";
 import { etcdTarget, kubeTarget, localApiUrl } from "../../etcd/access.ts";
 import { sourcesOf } from "../secrets/secret_files.ts";
 import { recordsInEtcd } from "./applied_records.ts";
@@ -146,7 +146,7 @@ export class ManifestApplyController implements Controller {
         this.#applied = versions;
       }
       await pass.put(ManifestStatus, MANIFESTS_APPLIED, {
-        manifestsApplied: manifests.map(({ metadata }) => hideLogin(metadata.id)),
+        manifestsApplied: manifests.map(({ metadata }) => hideSecrets(metadata.id)),
       });
     }
   }

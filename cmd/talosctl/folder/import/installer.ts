@@ -2,7 +2,7 @@
 import { UsageError } from "$lib/cli/mod.ts";
 import { FACTORY_INSTALLER, isTalosInstaller } from "$lib/config/image_names.ts";
 import { applyPatch, IMAGES, parseConfig } from "$lib/config/mod.ts";
-import { hideLogin } from "$lib/text/mod.ts";
+import { hideSecrets } from "$lib/text/mod.ts";
 import type { Schematic } from "../schematic.ts";
 import type { Edited } from "./unsupported.ts";
 
@@ -60,7 +60,7 @@ export function withOurInstaller(text: string, schematic: Schematic | undefined)
   if (schematic) {
     warnings.push(...schematic.warnings);
   } else if (id) {
-    const factory = hideLogin(image).split("/")[0];
+    const factory = hideSecrets(image).split("/")[0];
     warnings.push(
       "extensions and kernel arguments cannot be read from the Image Factory ID; download " +
         `the schematic from https://${factory}/schematics/${id}, ` +

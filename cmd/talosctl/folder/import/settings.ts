@@ -5,6 +5,7 @@ import { VOLUME_KINDS } from "$lib/config/documents/volumes.ts";
 import { isReplaced } from "$lib/config/edit/merge.ts";
 import type { Mapping } from "$lib/config/edit/splice.ts";
 import {
+  hasSecret,
   isMapping,
   isUnder,
   manifestUrls,
@@ -13,7 +14,6 @@ import {
   type Path,
   replaceSecrets,
 } from "$lib/config/mod.ts";
-import { hideLogin } from "$lib/text/mod.ts";
 
 /** A scalar, a whole document, or a whole list, because patches can only append to lists. */
 export interface Setting {
@@ -37,12 +37,12 @@ export function settingsOf(text: string): Setting[] {
   const main = leaves(values.find((value) => !isDocument(value)), []).map(({ path, value }) => {
     const isMarked = secrets.paths.some((one) => isUnder(one, path) || isUnder(path, one));
     const hasUrl = [value].flat().some((item) => secrets.urls.includes(String(item)));
-    const isSecret = isMarked || hasUrl || looksSecret(path.join(" "), value);
+    const isSecret = isMarked || hasUrl || hasSecret(value, path);
     return { id: path.join("."), path, value, after: [], isSecret };
   });
   const documents = values.filter(isDocument);
-  const hasSecret = (one: Mapping) =>
-    secrets.documents.has(documentId(one)) || looksSecret("", one);
+  const isSecretDocument = (one: Mapping) =>
+    secrets.documents.has(documentId(one)) || hasSecret(one, []);
   return [
     ...main,
     ...documents.map((value, i) => {
@@ -52,7 +52,7 @@ export function settingsOf(text: string): Setting[] {
         id: documentId(value).trim(),
         value,
         after,
-        isSecret: [...after, value].some(hasSecret),
+        isSecret: [...after, value].some(isSecretDocument),
       };
     }),
   ];
@@ -80,23 +80,6 @@ function secretPlaces(text: string): { paths: Path[]; documents: Set<string>; ur
     .flatMap((path) => origins.findLast((origin) => isUnder(path, origin.path)) ?? [])
     .map(({ document }) => documentId(document.toJS()));
   return { paths, documents: new Set(documents), urls: manifestUrls(raw!) };
-}
-
-const SECRET_NAME = /secret|passw|passphrase|token|credential|(api|auth|access|private).?key/i;
-
-/**
- * Finds secrets in fields that the schema doesn't mark, such as flags, kernel arguments, URLs and
- * ignored documents. A false match only moves a setting to the protected patch.
- */
-function looksSecret(name: string, value: unknown): boolean {
-  if (typeof value === "object") {
-    return Object.entries(value ?? {}).some(([key, item]) => looksSecret(`${name} ${key}`, item));
-  }
-  if (typeof value === "boolean" || value === "") return false;
-  const text = String(value);
-  const names = [name, ...text.split("=").slice(0, -1)];
-  const hasLogin = hideLogin(text) !== text;
-  return hasLogin || text.includes("PRIVATE KEY") || names.some((one) => SECRET_NAME.test(one));
 }
 
 /** Whether a value says nothing, like `registries: {}`. */
