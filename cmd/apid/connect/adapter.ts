@@ -30,6 +30,7 @@ import {
   StreamReset,
 } from "$lib/http2/mod.ts";
 import { BINARY, type Codec, jsonCodec } from "./codec.ts";
+import { withDefaults } from "./defaults.ts";
 import { countGarbage } from "./garbage.ts";
 import { metadataOf, type Reply, StreamReply, UnaryReply } from "./reply.ts";
 
@@ -72,7 +73,7 @@ export function connectAdapter(options: AdapterOptions): OnStream {
       const types = `${prefix}json, ${prefix}proto or application/grpc`;
       return refuse(stream, headers, "415", `set Content-Type to ${types}`);
     }
-    const codec = type.binary ? BINARY : jsonCodec(method, anyTypes);
+    const codec = withDefaults(type.binary ? BINARY : jsonCodec(method, anyTypes), method);
     const reply = new (isStream ? StreamReply : UnaryReply)(stream, type.binary);
     const format = { isStream, requestBytes: requestBytes(path), codec, reply };
     new ConnectCall(stream, headers, format)

@@ -155,6 +155,25 @@ Deno.test("connectAdapter() passes on no invalid reset, and doesn't quote its va
   }, () => ({ reset }));
 });
 
+Deno.test("connectAdapter() makes an absent graceful or preserve true, unlike gRPC", async () => {
+  const seen: (boolean | undefined)[] = [];
+  const see = (value: boolean | undefined) => {
+    seen.push(value);
+    return {};
+  };
+  const fields = [[RESET, "graceful", 1], [`${MACHINE}/Upgrade`, "preserve", 2]] as const;
+  await withCluster(async (_, raw) => {
+    for (const [path, name, number] of fields) {
+      await post(raw, path, "{}");
+      await post(raw, path, "", PROTO);
+      await post(raw, path, `{"${name}":false}`);
+      await post(raw, path, Uint8Array.of(number << 3, 0), PROTO);
+      await raw.call(path, frameOf());
+      assert.deepEqual(seen.splice(0), [true, true, false, false, undefined], name);
+    }
+  }, () => ({ reset: ({ graceful }) => see(graceful), upgrade: ({ preserve }) => see(preserve) }));
+});
+
 // The backend checks enum numbers only for privileged methods, and a Talos node never does.
 Deno.test("connectAdapter() refuses an unknown enum number that the backend would accept", async () => {
   await withCluster(async (_, raw) => {
