@@ -108,8 +108,8 @@ export function lifecycleApi(
     },
     async upgrade({ image, preserve: isRequested, stage, force, skipWorkloadCheck }, context) {
       const { signal, timeoutMs } = context;
-      // Talos 1.x always keeps /var, so its clients leave `preserve` false.
-      const preserve = isRequested || isTalos1Client(context);
+      // Talos 1.x always keeps /var, so its clients leave `preserve` unset.
+      const preserve = isRequested ?? isTalos1Client(context);
       refuseWhileBusy("upgrade", deps.sequencer.running);
       return await exclusively("upgrade", async () => {
         refuseDuringConfigTrial(deps, "upgrade");
@@ -159,7 +159,7 @@ export function lifecycleApi(
         return { messages: [{}] };
       });
     },
-    async reset({ graceful, reboot, systemPartitionsToWipe }, { signal }) {
+    async reset({ graceful = false, reboot, systemPartitionsToWipe }, { signal }) {
       refuseDuringWork(deps, "reset");
       if (power.requested) {
         throw precondition("Cannot reset: the node is rebooting or shutting down");
@@ -296,8 +296,14 @@ async function checkLeave(machine: Machine, signal: AbortSignal): Promise<void> 
   using client = await access.any(signal);
   const at = (endpoints: readonly string[]) => access.at(endpoints);
   try {
-    // The user wants to erase the data, so the number of members does not matter.
-    await checkQuorum(client, { at, preserve: true, what: "a reset" }, signal);
+    // Unlike in an upgrade, one of two members may leave.
+    const members = await checkQuorum(client, { at, preserve: true, what: "a reset" }, signal);
+    if (members === 1) {
+      throw new Error(
+        "Cannot reset: this node is the only etcd member, so erasing it destroys the cluster " +
+          'unless you have a snapshot from "talosctl etcd snapshot FILE"',
+      );
+    }
   } catch (cause) {
     throw new Error(
       `${messageOf(cause)}; to reset the node anyway, ${COPY_VAR} and use --graceful=false`,

@@ -534,6 +534,24 @@ Deno.test("a graceful reset is refused while a control plane starts and cannot k
   await checkLeave("join", "boot");
 });
 
+Deno.test("a graceful reset is refused for etcd's last member", async () => {
+  const checkLeave = async (...names: string[]) => {
+    const members = names.map((name, ID) => ({ ID, name, clientURLs: [`https://${name}:2379`] }));
+    const client = { call: async () => ({ header: {}, members }), [Symbol.dispose]() {} };
+    const connect = () => Promise.resolve(client);
+    const machine = {
+      host: {},
+      containers: {},
+      config: { running: { value: await testConfig("controlplane") } },
+      sequencer: {},
+      etcd: { data: { holdsMember: async () => true }, access: { any: connect, at: connect } },
+    };
+    await lifecycleDeps(machine as unknown as Machine).checkLeave(new AbortController().signal);
+  };
+  await assert.rejects(checkLeave("a"), /is the only etcd member.*--graceful=false/);
+  await checkLeave("a", "b");
+});
+
 Deno.test("upgrade() is refused if not all pods can be read, unless their check is skipped", async () => {
   await using disk = await TestDisk.make();
   const userPods = { pods: [], resources: [], watchMs: 0, unchecked: "evil is too large" };

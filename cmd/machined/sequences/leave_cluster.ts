@@ -61,11 +61,16 @@ export async function hasEtcdMember(
 }
 
 /**
- * Removes the etcd member of this machine from its cluster, unless it is the only one.
+ * Removes the etcd member of this machine from its cluster.
  *
- * @throws {Error} if it cannot leave; its data must not be erased then
+ * @param force whether to continue if it is the last member
+ * @throws {Error} if it cannot leave, for example because all other members have left since the
+ * request was accepted; its data must not be erased then
  */
-export function leaveEtcd(machine: Machine): Task {
+export function leaveEtcd(
+  machine: Machine,
+  { force = false }: { readonly force?: boolean | undefined } = {},
+): Task {
   return {
     name: "leaveEtcd",
     async run(signal) {
@@ -76,7 +81,7 @@ export function leaveEtcd(machine: Machine): Task {
         await leave({ ...etcd, services, hostname: () => Deno.hostname() }, limit);
         log("this node has left the etcd cluster");
       } catch (error) {
-        if (error instanceof LastMemberError) {
+        if (error instanceof LastMemberError && force) {
           return log(`${error.message}; continuing even though this destroys the cluster`);
         }
         // etcd does not start any more after "talosctl etcd remove-member".

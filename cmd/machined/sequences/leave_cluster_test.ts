@@ -18,7 +18,11 @@ function clientOf(...names: string[]): EtcdClient {
 }
 
 /** Runs the task on a control plane. Returns its log. */
-async function run(local: () => Promise<EtcdClient>, others = clientOf()): Promise<string[]> {
+async function run(
+  local: () => Promise<EtcdClient>,
+  others = clientOf(),
+  force = false,
+): Promise<string[]> {
   const logged: string[] = [];
   const machine = {
     config: {
@@ -32,7 +36,7 @@ async function run(local: () => Promise<EtcdClient>, others = clientOf()): Promi
     },
     log: (line: string) => void logged.push(line),
   };
-  await leaveEtcd(machine as unknown as Machine).run(new AbortController().signal);
+  await leaveEtcd(machine as unknown as Machine, { force }).run(new AbortController().signal);
   return logged;
 }
 
@@ -48,8 +52,10 @@ Deno.test("leaveEtcd() continues if the local etcd is down and the member was al
   ]);
 });
 
-Deno.test("leaveEtcd() continues on the last member, and logs that this ends the cluster", async () => {
-  const [line] = await run(async () => clientOf(Deno.hostname()));
+Deno.test("leaveEtcd() fails when all other members have left, unless it is forced", async () => {
+  const local = async () => clientOf(Deno.hostname());
+  await assert.rejects(run(local), /is its only member/);
+  const [line] = await run(local, clientOf(), true);
   assert.match(line!, /is its only member; continuing even though this destroys the cluster$/);
 });
 

@@ -58,7 +58,7 @@ export function upgradeSequence(
       // Draining can take minutes, in which the lock may be lost. The next phases stop the etcd
       // member.
       { name: "lock", tasks: [{ name: "keepLock", run: keepLock }] },
-      ...(preserve ? [] : [{ name: "leave", tasks: [leaveEtcd(machine)] }]),
+      ...(preserve ? [] : [{ name: "leave", tasks: [leaveEtcd(machine, { force })] }]),
       { name: "cleanup", tasks: [stopAllPods(machine)] },
       { name: "stopServices", tasks: [stopDiskServices(machine)] },
       ...unmountPhases(machine),
@@ -133,7 +133,7 @@ export function stageUpgradeSequence(
       { name: "drain", tasks: [cordonAndDrainNode(machine, { force })] },
       { name: "lock", tasks: [{ name: "keepLock", run: keepLock }] },
       ...(preserve ? [] : [
-        { name: "leave", tasks: [leaveEtcd(machine)] },
+        { name: "leave", tasks: [leaveEtcd(machine, { force })] },
         { name: "stageWipe", tasks: [{ name: "stageWipe", run: stageWipe }] },
       ]),
       { name: "cleanup", tasks: [stopAllPods(machine)] },
