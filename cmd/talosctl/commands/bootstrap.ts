@@ -40,6 +40,11 @@ checks Kubernetes on this node. To restore and check all control plane nodes, us
   async run({ force, recoverFrom, recoverSkipHashCheck }, session: Session) {
     const client = await session.oneNodeClient("bootstrap", session.changingClient());
     const { bootstrap, etcdRecover } = MachineService.method;
+    if (recoverFrom !== "") {
+      // A restore usually follows a reset, which returns early in the next boot.
+      const { awaitEtcdService } = await import("../nodes/reset_wait.ts");
+      await awaitEtcdService(client, (line) => session.out.note(line));
+    }
     const outlook = await checkStart(client, session);
     if (!force) await refuseSecondCluster(client, session, { needsQuorum: recoverFrom !== "" });
     if (recoverFrom === "") {

@@ -9,8 +9,14 @@ import {
   SequenceEventSchema,
 } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
-import { type BootState, followStop, readBootState, type Stop } from "./stop_wait.ts";
-import type { WaitOptions } from "./upgrade_wait.ts";
+import {
+  type BootState,
+  followStop,
+  readBootState,
+  readMachineStatus,
+  type Stop,
+} from "./stop_wait.ts";
+import { type WaitOptions, waitUntil } from "./upgrade_wait.ts";
 
 /** The message for a node that has stopped responding without confirming the erase. */
 export const ERASE_UNCONFIRMED = "the erase was started, but the node has not confirmed that it " +
@@ -48,6 +54,23 @@ export async function followReset(
     ended.abort();
   }
   return await isErased;
+}
+
+/** How long a boot may take to mount `/var` and load the etcd service. */
+const BOOT_MS = 10 * 60_000;
+
+/** Waits while a booting node has no etcd service. The caller's next call reports any error. */
+export function awaitEtcdService(client: Client, say: WaitOptions["say"]): Promise<void> {
+  const { signal } = client;
+  const isTooEarly = async () => {
+    const own = client.withSignal(signal);
+    if ((await readMachineStatus(own))?.stage !== "booting") return false;
+    const [answer] = await own.unary(MachineService.method.serviceList, {});
+    return !answer?.message.services.some(({ id }) => id === "etcd");
+  };
+  const fault = async () =>
+    await isTooEarly().catch(() => false) ? "the node is still booting" : undefined;
+  return waitUntil("the node to boot", fault, { timeoutMs: BOOT_MS, signal, say });
 }
 
 type Outcome = "erased" | Error;
