@@ -131,7 +131,7 @@ async function reboot(
 ): Promise<Record<string, number>> {
   const { vm } = cluster.node;
   const from = (await vm.console()).length;
-  await cluster.talosctl.print(["reboot"]);
+  await cluster.talosctl.print(["reboot", "--wait=false"]);
   await vm.until(KERNEL, BOOT_MS, from);
   await vm.monitor("stop");
   await atKernel();

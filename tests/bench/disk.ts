@@ -66,7 +66,7 @@ try {
     await node.vm.until(BOOTED, BOOT_MS, index);
   });
   print({ case: "installed", ...installed, installerBytes: images[tag]!.sizeBytes });
-  const rebooted = await cost(node, "A", () => user.print(["reboot"]));
+  const rebooted = await cost(node, "A", () => user.print(["reboot", "--wait=false"]));
   const upgraded = await cost(
     node,
     "B",

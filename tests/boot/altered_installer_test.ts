@@ -131,7 +131,7 @@ bootTest(
     const config = node.identity.config.replace("upgrade.trial=40", "upgrade.trial=500");
     const file = await user.file("long-trial.yaml", config);
     await user.print(["apply-config", "--on-reboot", "--skip-trial", "--file", file]);
-    await user.print(["upgrade", "--stage", "--image", IMAGE]);
+    await user.print(["upgrade", "--wait=false", "--stage", "--image", IMAGE]);
     images[NEXT_TAG] = await withLayer({ "usr/bin/deno": "program" });
     await node.vm.until(/slot B is healthy and now permanent/, UPGRADE_MS);
     assert.doesNotMatch(await node.vm.console(), new RegExp(MARKER));

@@ -98,7 +98,7 @@ declareTest("etcd is healthy on arm64 after the bootstrap", async () => {
 
 declareTest("an arm64 machine falls back from a release that panics, and says so", async () => {
   installers[BAD_TAG] = await brokenInstaller("panic", BAD_TAG, join(directory, "bad"), image);
-  await machine.user.print(["upgrade", "--image", `${REPOSITORY}:${BAD_TAG}`]);
+  await machine.user.print(["upgrade", "--wait=false", "--image", `${REPOSITORY}:${BAD_TAG}`]);
   await machine.untilConsole(/Kernel panic - not syncing[^]*failed its trial/, BOOT_MS);
   const { input } = await machine.untilPrints(
     ["get", "upgradestatus", "-o", "json"],

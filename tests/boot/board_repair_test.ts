@@ -27,14 +27,14 @@ declareTest("U-Boot with a disk for UEFI refuses upgrades until the ISO converts
   });
   const { node, user, images } = machine;
   images[TAG] = await renamedInstaller(TAG, join(scratch.path, "next"), undefined, image);
-  const upgrade = ["upgrade", "--force", "--image", `${REPOSITORY}:${TAG}`];
+  const upgrade = ["upgrade", "--wait=false", "--force", "--image", `${REPOSITORY}:${TAG}`];
   await node.ready(EVENT_MS);
   assert.match((await user.run(upgrade)).stderr, /Cannot upgrade: this disk was set up for UEFI/);
 
   // U-Boot tries USB first. This build has no driver for xHCI.
   await node.vm.monitor("device_add", { driver: "usb-storage", id: "stick", drive: "iso" });
   let from = await machine.consoleOffset();
-  await user.print(["reboot"]);
+  await user.print(["reboot", "--wait=false"]);
   await node.vm.until(/Scanning usb 0:/, EVENT_MS, from);
   await node.vm.until(BOOTED, BOOT_MS, from);
   await node.ready(EVENT_MS);

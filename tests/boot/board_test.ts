@@ -39,7 +39,7 @@ function readStartFiles(): Promise<string[]> {
 async function upgrade(tag: string, pattern: RegExp): Promise<Record<string, string>> {
   const { node, user } = machine;
   const from = await machine.consoleOffset();
-  await user.print(["upgrade", "--preserve", "--image", `${REPOSITORY}:${tag}`]);
+  await user.print(["upgrade", "--wait=false", "--preserve", "--image", `${REPOSITORY}:${tag}`]);
   const { index } = await node.vm.until(pattern, BOOT_MS, from);
   await node.vm.until(BOOTED, BOOT_MS, from + index);
   await node.ready(EVENT_MS);
@@ -88,7 +88,14 @@ declareTest("an upgrade keeps the firmware, GRUB and the kernel arguments of a b
 declareTest("a board starts in maintenance mode after a reset of the whole disk", async () => {
   const { node, user } = machine;
   const from = await machine.consoleOffset();
-  await user.print(["reset", "--graceful=false", "--reboot"]);
+  await user.print([
+    "-n",
+    machine.node.address,
+    "reset",
+    "--wait=false",
+    "--graceful=false",
+    "--reboot",
+  ]);
   const restarted = /wiped \S*vda4\r?\n.*Starting slot [ab].*maintenance mode: talos\.config/s;
   await node.vm.until(restarted, BOOT_MS, from);
   assert.ok((await readStartFiles()).every((text, i) => text === startFiles[i]));

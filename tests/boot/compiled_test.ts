@@ -115,14 +115,14 @@ bootTest("a node upgrades from portable to compiled and back, and rolls each bac
   for (const [tag, source] of [["v0.6.1", image], ["v0.6.2", DIST]] as const) {
     machine.images[tag] = await renamedInstaller(tag, join(directory, tag), undefined, source);
   }
-  const upgrade = (tag: string) => ["upgrade", "--image", `${REPOSITORY}:${tag}`];
+  const upgrade = (tag: string) => ["upgrade", "--wait=false", "--image", `${REPOSITORY}:${tag}`];
   const compiled = { tag: "v0.6.1", slot: "B", layout: "compiled" } as const;
   const steps = [
     [upgrade("v0.6.1"), compiled],
-    [["rollback"], { tag: version, slot: "A", layout: "portable" }],
+    [["rollback", "--wait=false"], { tag: version, slot: "A", layout: "portable" }],
     [upgrade("v0.6.1"), compiled],
     [upgrade("v0.6.2"), { tag: "v0.6.2", slot: "A", layout: "portable" }],
-    [["rollback"], compiled],
+    [["rollback", "--wait=false"], compiled],
   ] as const;
   for (const [command, booted] of steps) {
     const from = await machine.consoleOffset();

@@ -84,7 +84,7 @@ bootTest(
     assert.equal(found.length, 2);
     await damage(found[1]!);
     const from = await machine.consoleOffset();
-    await user.print(["reboot"]);
+    await user.print(["reboot", "--wait=false"]);
     await node.vm.until(/slot A will be tried next if this attempt fails/, UPGRADE_MS, from);
     await node.vm.until(/v0\.6\.2 failed to boot: .*; v0\.6\.0 is running instead/, BOOT_MS, from);
     await node.vm.until(BOOTED, BOOT_MS, from);
@@ -119,7 +119,7 @@ bootTest(
     // Includes remains of the replaced root filesystem.
     await damage(...await rootFilesystems());
     const from = await machine.consoleOffset();
-    await user.print(["reboot"]);
+    await user.print(["reboot", "--wait=false"]);
     await node.vm.until(
       /no release on this disk can start .* retrying in/,
       UPGRADE_MS,

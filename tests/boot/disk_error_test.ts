@@ -36,7 +36,7 @@ bootTest("why quotes the I/O errors of a disk, with their count", async () => {
   };
   assert.deepEqual(await kernelCauses(), []);
 
-  const wipe = await user.run(["wipe", "disk", "vdb"]);
+  const wipe = await user.run(["wipe", "disk", "vdb", "--allow-data-loss"]);
   const isReported = async () => {
     const cause = (await kernelCauses()).find(({ subject }) => subject === "disk");
     assert.ok(cause, `why names no disk after the wipe: ${wipe.stderr}`);

@@ -85,7 +85,7 @@ bootTest(
   "the next boot keeps STATE and the user disk, completes an interrupted wipe and ignores a foreign disk labelled STATE",
   async () => {
     const { disk, second, node, user } = machine;
-    await user.print(["shutdown"]);
+    await user.print(["shutdown", "--wait=false"]);
     await node.vm.off(BOOT_MS);
     {
       await using ephemeral = await openPartition(disk, "EPHEMERAL");

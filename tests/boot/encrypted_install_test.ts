@@ -93,11 +93,11 @@ bootTest(
     images[NEXT_TAG] = await renamedInstaller(NEXT_TAG, join(directory, "next"));
     const consoleOffset = async () => (await node.vm.console()).length;
     const upgrade = await consoleOffset();
-    await user.print(["upgrade", "--image", `${REPOSITORY}:${NEXT_TAG}`]);
+    await user.print(["upgrade", "--wait=false", "--image", `${REPOSITORY}:${NEXT_TAG}`]);
     await node.vm.until(/slot B is healthy and now permanent/, UPGRADE_MS, upgrade);
     await assertRunsRelease(NEXT_TAG, "B", upgrade);
     const rollback = await consoleOffset();
-    await user.print(["rollback"]);
+    await user.print(["rollback", "--wait=false"]);
     await assertRunsRelease(tag, "A", rollback);
     assert.doesNotMatch((await node.vm.console()).slice(upgrade), /creating the (\S+ )?volume/);
   },
@@ -106,7 +106,7 @@ bootTest(
 
 bootTest("the disk contains none of the secrets in plain text", async () => {
   const { node, user, disk, config } = machine;
-  await user.print(["shutdown"]);
+  await user.print(["shutdown", "--wait=false"]);
   await node.vm.off(BOOT_MS);
   const document = parseDocument(config);
   const secrets = [

@@ -134,7 +134,7 @@ bootTest(
     ]);
     assert.equal(code, 1);
     assert.match(stderr, /systemDiskEncryption\.state: .* cannot be decrypted/);
-    await user.print(["shutdown"]);
+    await user.print(["shutdown", "--wait=false"]);
     await node.vm.off(BOOT_MS);
     await node[Symbol.asyncDispose]();
     assert.deepEqual((await dumpOf("STATE")).match(/\d+: luks2/g), ["1: luks2"]);

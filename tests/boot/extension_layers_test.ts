@@ -130,7 +130,7 @@ bootTest("a patch and an upgrade add a service and a driver", async () => {
   await untilWhySays(/it is part of the extension i915, which is not installed/);
   await selectExtensions("ghcr.io/siderolabs/iscsi-tools:v0.2.0", "i915");
   await untilWhySays(/lists the extension iscsi-tools, but it is not installed/);
-  await restart(["upgrade", "--image", installer]);
+  await restart(["upgrade", "--wait=false", "--image", installer]);
   await assertRuns("A", "permanent", "i915", "iscsi-tools");
   await untilIscsidRuns(machine.user, machine.node.vm);
   assert.match(await print("read", "/proc/modules"), /^i915 /m);
@@ -138,7 +138,7 @@ bootTest("a patch and an upgrade add a service and a driver", async () => {
 }, long);
 
 bootTest("a rollback returns to the extensions of the other slot", async () => {
-  await restart(["rollback"]);
+  await restart(["rollback", "--wait=false"]);
   await assertRuns("B", "permanent", "util-linux-tools");
   assert.doesNotMatch(await print("services"), /ext-iscsid/);
 }, long);
@@ -146,7 +146,7 @@ bootTest("a rollback returns to the extensions of the other slot", async () => {
 /** Upgrades the machine, and pauses it for `damage` as soon as the installer has ended. */
 function upgradeWith(damage: () => Promise<unknown>): Promise<void> {
   const { vm } = machine.node;
-  return restart(["upgrade", "--image", installer], async (from) => {
+  return restart(["upgrade", "--wait=false", "--image", installer], async (from) => {
     await vm.until(/installer: \S+ is installed on /, UPGRADE_MS, from);
     await vm.monitor("stop");
     await damage();

@@ -75,7 +75,7 @@ bootTest("an upgrade removes the extensions, and a rollback restores them", asyn
   assert.doesNotMatch(await user.print(["services"]), /ext-/);
 
   const from = await machine.consoleOffset();
-  await user.print(["rollback"]);
+  await user.print(["rollback", "--wait=false"]);
   await node.vm.until(BOOTED, EVENT_MS * 2, from);
   await assertExtensions();
 }, needs);

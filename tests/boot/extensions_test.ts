@@ -186,7 +186,7 @@ clusterTest("after a reboot, a pod finds the disk and its data as Longhorn does"
   const { vm } = cluster.node;
   await setPods(volumePod());
   const from = (await vm.console()).length;
-  await print("reboot");
+  await print("reboot", "--wait=false");
   await vm.until(BOOTED, EVENT_MS * 2, from);
   await setPods(
     volumePod(),

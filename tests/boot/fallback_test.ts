@@ -49,7 +49,7 @@ async function assertRollsBack(
   const { node, user, images } = machine;
   images[tag] = await brokenInstaller(broken, tag, join(directory, broken));
   const from = await machine.consoleOffset();
-  await user.print(["upgrade", "--image", `${REPOSITORY}:${tag}`]);
+  await user.print(["upgrade", "--wait=false", "--image", `${REPOSITORY}:${tag}`]);
   const failure = await node.vm.until(console, BOOT_MS, from);
   const after = from + failure.index;
   const message = `${tag} failed its trial: ${cause}`;
@@ -114,7 +114,7 @@ bootTest("later reboots stay on the running release", async () => {
   const { node, user } = machine;
   for (let i = 0; i < 3; i++) {
     const from = await machine.consoleOffset();
-    await user.print(["reboot"]);
+    await user.print(["reboot", "--wait=false"]);
     await node.vm.until(/started from slot A of /, BOOT_MS, from);
     await node.vm.until(BOOTED, BOOT_MS, from);
   }

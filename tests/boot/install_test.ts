@@ -120,7 +120,12 @@ bootTest(
     const patch = JSON.stringify([{ op: "replace", path, value: "test.value=2" }]);
     await user.print(["patch", "mc", "--patch", patch]);
     const from = await consoleBytes();
-    const table = await user.print(["upgrade", "--image", `${REPOSITORY}:${NEXT_TAG}`]);
+    const table = await user.print([
+      "upgrade",
+      "--wait=false",
+      "--image",
+      `${REPOSITORY}:${NEXT_TAG}`,
+    ]);
     assert.match(table, /Upgrade accepted/);
     await untilInstalled(new RegExp(`installer: ${NEXT_TAG} is installed on /dev/vda`), from);
     await booted(NEXT_TAG, from);
@@ -137,7 +142,7 @@ bootTest(
 bootTest("a rollback boots the previous release with its configuration and data", async () => {
   const { user, tag } = machine;
   const from = await consoleBytes();
-  await user.print(["rollback"]);
+  await user.print(["rollback", "--wait=false"]);
   await booted(tag, from);
   const status = await user.print(["get", "upgradestatus"]);
   assert.match(status, new RegExp(`${tag} +A +permanent`));

@@ -85,7 +85,15 @@ bootTest("a reset of EPHEMERAL creates a new filesystem on it and keeps STATE", 
   const ephemeral = await filesystemId("EPHEMERAL");
   const from = await machine.consoleOffset();
   const labels = ["--system-labels-to-wipe", "EPHEMERAL"];
-  await user.print(["reset", "--graceful=false", "--reboot", ...labels]);
+  await user.print([
+    "-n",
+    node.address,
+    "reset",
+    "--wait=false",
+    "--graceful=false",
+    "--reboot",
+    ...labels,
+  ]);
   await node.vm.until(/reboot requested by reset/, BOOT_MS, from);
   await node.vm.until(BOOTED, BOOT_MS, from);
   assert.equal(await filesystemId("STATE"), state);
@@ -98,7 +106,7 @@ bootTest(
   async () => {
     const { node, user } = machine;
     const from = await machine.consoleOffset();
-    await user.print(["reset", "--graceful=false", "--reboot"]);
+    await user.print(["-n", node.address, "reset", "--wait=false", "--graceful=false", "--reboot"]);
     await node.vm.until(/wiped \/dev\/vda\b/, BOOT_MS, from);
     await using blockFile = await openBlockFile(machine.disk);
     await node.vm.until(

@@ -398,7 +398,7 @@ releaseTest(
     const objects = await uidsAfterProbes();
     cluster.config = cluster.config.replace(/^( +type: )controlplane/m, "$1init");
     const from = (await node.vm.console()).length;
-    await talosctl.print(["reboot"]);
+    await talosctl.print(["reboot", "--wait=false"]);
     await node.vm.until(/reboot sequence: done/, BOOT_MS, from);
     await node.ready();
     await cluster.until(async () => assert.match(await talosctl.print(["get", "mt"]), /\binit\b/));

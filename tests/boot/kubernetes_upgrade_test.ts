@@ -177,7 +177,7 @@ clusterTest("a machine behind a tagged VLAN on a bond installs itself and runs p
 
 clusterTest("an upgrade that would erase the only etcd member is rejected", async () => {
   machine.images[NEXT_TAG] = await renamedInstaller(NEXT_TAG, join(directory, NEXT_TAG));
-  const args = ["upgrade", "--image", NEXT, "--preserve=false"];
+  const args = ["upgrade", "--wait=false", "--image", NEXT, "--preserve=false"];
   const { code, stderr } = await cluster.talosctl.run(args);
   assert.equal(code, 1);
   assert.match(stderr, /this node is the only etcd member/);
@@ -189,7 +189,7 @@ clusterTest(
   async () => {
     const { talosctl, kubectl } = cluster;
     const from = (await machine.node.vm.console()).length;
-    await talosctl.print(["upgrade", "--image", NEXT, "--preserve"]);
+    await talosctl.print(["upgrade", "--wait=false", "--image", NEXT, "--preserve"]);
     // The API server stops seconds after the node is cordoned.
     await cluster.node.vm.until(RegExp(`node "${NODE_NAME}" is the only node`), BOOT_MS, from);
     await cluster.node.vm.until(
@@ -210,21 +210,21 @@ clusterTest("a rollback boots the previous release and keeps the cluster", async
   const { spec } = JSON.parse(
     await cluster.talosctl.print(["get", "upgradestatus", "-o", "json"]),
   );
-  await cluster.talosctl.print(["rollback"]);
+  await cluster.talosctl.print(["rollback", "--wait=false"]);
   await untilRunsRelease(spec.other, from);
 }, { unless });
 
 clusterTest("an upgrade right after a reboot unmounts /var while pods are starting", async () => {
   const { node, talosctl } = cluster;
   const from = (await machine.node.vm.console()).length;
-  await talosctl.print(["reboot"]);
+  await talosctl.print(["reboot", "--wait=false"]);
   await node.vm.until(BOOTED, BOOT_MS, from);
   // The root filesystem of a container that outlives containerd keeps /var busy.
   await cluster.until(async () => {
     assert.match(await talosctl.print(["read", "/proc/mounts"]), /\/k8s\.io\/\w+\/rootfs /);
   }, BOOT_MS);
   // etcd and the API server may not respond yet.
-  await talosctl.print(["upgrade", "--image", NEXT, "--force"]);
+  await talosctl.print(["upgrade", "--wait=false", "--image", NEXT, "--force"]);
   const end = /reboot requested by upgrade|upgrade failed: .*\s/;
   const [result] = await node.vm.until(end, CLUSTER_MS, from);
   assert.equal(result, "reboot requested by upgrade");

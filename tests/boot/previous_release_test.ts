@@ -124,7 +124,7 @@ clusterTest("the upgrade keeps the configuration, the cluster and the data of po
 
 clusterTest("a rollback to the previous release keeps them, too", async () => {
   const from = await machine.consoleOffset();
-  await machine.user.print(["rollback"]);
+  await machine.user.print(["rollback", "--wait=false"]);
   await machine.node.vm.until(BOOTED, BOOT_MS, from);
   assert.ok((await machine.user.print(["read", "/etc/os-release"])).includes(PREVIOUS.tag));
   await untilHealthy(cluster);

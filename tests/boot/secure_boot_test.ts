@@ -88,7 +88,7 @@ bootTest("a node with Secure Boot upgrades to the next release and rolls back", 
   await upgraded(machine, directory, { tag: "v0.6.2", slot: "B" });
   assert.match(await user.print(["dmesg"]), /Kernel is locked down from EFI Secure Boot/);
   const from = await machine.consoleOffset();
-  await user.print(["rollback"]);
+  await user.print(["rollback", "--wait=false"]);
   await node.vm.until(BOOTED, BOOT_MS, from);
   assert.match(await user.print(["get", "upgradestatus"]), / A +permanent/);
 }, long);

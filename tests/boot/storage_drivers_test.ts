@@ -259,7 +259,7 @@ clusterTest("pods write to NFS, SCSI, LUKS, LVM and loop volumes", async () => {
 clusterTest("an upgrade succeeds while the NFS server is gone, and keeps the data", async () => {
   await loseServer();
   // --force skips the checks that need etcd and an API server.
-  const output = await restart("upgrade", "--force", "--image", installer);
+  const output = await restart("upgrade", "--wait=false", "--force", "--image", installer);
   await network.setReachable(true);
   assert.match(output, DISCONNECTED);
   assert.match(output, /installer: \S+ is installed on /);
@@ -275,7 +275,7 @@ clusterTest("the boot activates the thin pool and all logical volumes", async ()
 
 clusterTest("a reboot doesn't hang while the NFS server is gone, and keeps the data", async () => {
   await loseServer();
-  const output = await restart("reboot");
+  const output = await restart("reboot", "--wait=false");
   await network.setReachable(true);
   assert.match(output, DISCONNECTED);
   await untilBooted();
@@ -283,5 +283,8 @@ clusterTest("a reboot doesn't hang while the NFS server is gone, and keeps the d
 }, { unless });
 
 clusterTest("a reboot unmounts all volumes cleanly while the NFS server responds", async () => {
-  assert.doesNotMatch(await restart("reboot"), /Cannot (unmount|release|stop)|still in use/);
+  assert.doesNotMatch(
+    await restart("reboot", "--wait=false"),
+    /Cannot (unmount|release|stop)|still in use/,
+  );
 }, { unless });

@@ -149,7 +149,7 @@ bootTest("a fetched configuration does not install over Talos, with a BIOS", asy
     const invalid = await user.print(["get", "invalidsettings"]);
     assert.match(invalid, /machine\.install\.disk .*it contains Talos v1\.12\.6/);
   }, node);
-  await user.print(["shutdown"]);
+  await user.print(["shutdown", "--wait=false"]);
   await node.vm.off(EVENT_MS);
   assert.deepEqual(await checksums(), original);
 }, { ...long, startsMachine: true });
@@ -204,7 +204,7 @@ bootTest(
       assert.match(stdout, /u-secret: cannot decrypt \/dev\/vdb1: its key slots use argon2id/);
       assert.match(stdout, /u-new: \/dev\/vdd contains Talos/);
     });
-    await user.print(["shutdown"]);
+    await user.print(["shutdown", "--wait=false"]);
     await node.vm.off(EVENT_MS);
     const { secret, image } = await checksums();
     assert.deepEqual({ secret, image }, { secret: original.secret, image: original.image });

@@ -130,7 +130,7 @@ bootTest("a reboot keeps the configuration, the host name and /var", async () =>
   const before = await persistentState();
   assert.equal(before.name, "unattended\n");
   const from = (await node.vm.console()).length;
-  await user.print(["reboot"]);
+  await user.print(["reboot", "--wait=false"]);
   await node.vm.until(/reboot sequence: done/, BOOT_MS, from);
   await node.vm.until(BOOTED, BOOT_MS, from);
   assert.deepEqual(await persistentState(), before);
@@ -147,7 +147,15 @@ bootTest(
     const from = (await node.vm.console()).length;
     const before = fetches;
     const labels = ["--system-labels-to-wipe", "STATE"];
-    await user.print(["reset", "--graceful=false", "--reboot", ...labels]);
+    await user.print([
+      "-n",
+      node.address,
+      "reset",
+      "--wait=false",
+      "--graceful=false",
+      "--reboot",
+      ...labels,
+    ]);
     await node.vm.until(/wiped \/dev\/vda3/, BOOT_MS, from);
     await node.vm.until(BOOTED, BOOT_MS, from);
     // A slow machine may download it more than once.

@@ -187,12 +187,12 @@ bootTest("the volumes open after an upgrade and after a rollback", async () => {
   const larger = await user.file("larger.yaml", config.replace("maxSize: 10%", "maxSize: 50%"));
   await user.print(["apply-config", "--mode", "no-reboot", "--file", larger]);
   const upgrade = (await vm.console()).length;
-  await user.print(["upgrade", "--image", `${REPOSITORY}:${NEXT_TAG}`]);
+  await user.print(["upgrade", "--wait=false", "--image", `${REPOSITORY}:${NEXT_TAG}`]);
   await vm.until(/slot B is healthy and now permanent/, BOOT_MS, upgrade);
   await assertRuns(`${NEXT_TAG} +B`, upgrade);
   await assertPrints(["mounts"], /\/dev\/dm-\d+ +1\.\d+ .* \/var\/mnt\/sealed$/m);
   const rollback = (await vm.console()).length;
-  await user.print(["rollback"]);
+  await user.print(["rollback", "--wait=false"]);
   await assertRuns(`${tag} +A`, rollback);
   assert.doesNotMatch(
     (await vm.console()).slice(upgrade),
@@ -202,7 +202,7 @@ bootTest("the volumes open after an upgrade and after a rollback", async () => {
 
 bootTest("the disk does not open with another TPM, and the first disk is unchanged", async () => {
   const { node, user } = machine;
-  await user.print(["shutdown"]);
+  await user.print(["shutdown", "--wait=false"]);
   await node.vm.off(EVENT_MS);
   await using other = await startNode({
     disks: disks(),

@@ -73,7 +73,7 @@ clusterTest("after a reboot, the pool is imported and has its file", async () =>
   const { vm } = cluster.node;
   await setPods();
   const from = (await vm.console()).length;
-  await print("reboot");
+  await print("reboot", "--wait=false");
   await vm.until(BOOTED, EVENT_MS * 2, from);
   await cluster.until(async () => {
     assert.match(await print("logs", "ext-zfs"), /sysevent\.fs\.zfs\.pool_import/);

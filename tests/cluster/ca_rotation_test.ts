@@ -320,7 +320,7 @@ containerTest("nodes refuse their first configuration in every mode", async () =
 containerTest("etcd has its data after the rotations and a reboot", async () => {
   const master = cluster.masters[0]!;
   assert.equal(await cluster.boots(master), 1);
-  await cluster.talosctl(master, "reboot");
+  await cluster.talosctl(master, "reboot", "--wait=false");
   await eventually(async () => assert.equal(await cluster.boots(master), 2));
   await eventually(async () => {
     assert.match(await cluster.talosctl(master, "service", "etcd"), /HEALTH +OK/);
@@ -331,7 +331,7 @@ containerTest("etcd has its data after the rotations and a reboot", async () => 
 containerTest("a database has its data after the rotations and a reboot", async () => {
   await untilDatabase(0);
   // Its budget allows no stop.
-  await cluster.talosctl(cluster.names.at(-1)!, "reboot", "--force");
+  await cluster.talosctl(cluster.names.at(-1)!, "reboot", "--wait=false", "--force");
   await untilDatabase(1);
 }, LONG);
 

@@ -89,7 +89,7 @@ containerTest("support finds a node without --nodes", async () => {
 }, { ...NEEDS, size: "long" });
 
 containerTest("a reset erases the logs of earlier boots", async () => {
-  await cluster.talosctl(WORKER, "reset", "--graceful=false");
+  await cluster.talosctl(WORKER, "reset", "--wait=false", "--graceful=false");
   await eventually(async () => assert.ok(!await cluster.isOn(WORKER)), LIMIT_MS);
   assert.deepEqual(await Array.fromAsync(Deno.readDir(cluster.path(WORKER, "state"))), []);
 }, NEEDS);

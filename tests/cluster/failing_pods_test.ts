@@ -99,11 +99,11 @@ containerTest(
     const causesOf = async (app: string) =>
       (await listCauses(cluster)).filter(({ subject }) => subject.endsWith(` shop/${app}`));
 
-    await cluster.talosctl(WORKERS[0], "reboot");
+    await cluster.talosctl(WORKERS[0], "reboot", "--wait=false");
     await untilRestarted("speaker", WORKERS[0], 1);
     const { metadata } = await findPod("speaker", WORKERS[0]);
     await eventually(() => shop.kubectl("exec", metadata.name, "--", "touch", "/data/crash"));
-    await cluster.talosctl(WORKERS[0], "reboot");
+    await cluster.talosctl(WORKERS[0], "reboot", "--wait=false");
     await untilRestarted("speaker", WORKERS[0], 3);
     assert.deepEqual((await causesOf("speaker")).map(describe), []);
 

@@ -132,10 +132,10 @@ containerTest("commands that need a machine say so", async () => {
   for (
     const [args, reason] of [
       [
-        ["upgrade", "--image", "example.org/installer:v1"],
+        ["upgrade", "--wait=false", "--image", "example.org/installer:v1"],
         "Cannot upgrade: this node is a container and has no disks",
       ],
-      [["rollback"], "Cannot roll back: this node is a container and has no disks"],
+      [["rollback", "--wait=false"], "Cannot roll back: this node is a container and has no disks"],
       [["dmesg"], "this node is a container and shares its host's kernel"],
       [["time"], "Cannot reach timed: .* does not run in containers"],
       [
@@ -154,10 +154,10 @@ containerTest("reboot and shutdown keep the data and the identity of a node", as
   const id = await cluster.talosctl(WORKER, "read", "/etc/machine-id");
   assert.notEqual(id, await cluster.talosctl(MASTER, "read", "/etc/machine-id"));
   await Deno.writeTextFile(join(cluster.path(WORKER, "var"), "note"), "kept");
-  await cluster.talosctl(WORKER, "reboot");
+  await cluster.talosctl(WORKER, "reboot", "--wait=false");
   await eventually(async () => assert.equal(await cluster.boots(WORKER), 2));
   await eventually(() => cluster.talosctl(WORKER, "version"));
-  await cluster.talosctl(WORKER, "shutdown");
+  await cluster.talosctl(WORKER, "shutdown", "--wait=false");
   await eventually(async () => assert.ok(!await cluster.isOn(WORKER)));
   await cluster.user.print(["cluster", "start", "--name", "test"]);
   await eventually(async () =>
@@ -186,7 +186,7 @@ containerTest("a killed node leaves the network even if its namespace still exis
 }, BARE);
 
 containerTest("reset empties /var and STATE, and the node takes a new configuration", async () => {
-  await cluster.talosctl(WORKER, "reset", "--graceful=false");
+  await cluster.talosctl(WORKER, "reset", "--wait=false", "--graceful=false");
   await eventually(async () => assert.ok(!await cluster.isOn(WORKER)));
   assert.deepEqual(await names(cluster.path(WORKER, "var")), []);
   assert.deepEqual(await names(cluster.path(WORKER, "state")), []);

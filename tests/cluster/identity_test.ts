@@ -21,7 +21,7 @@ const nodeOf = (address: string) => cluster.kubectl.get("node", nameOf(address))
 async function eraseVar(node: string): Promise<void> {
   const boots = await cluster.boots(node);
   const flags = ["--graceful=false", "--reboot", "--system-labels-to-wipe", "EPHEMERAL"];
-  await cluster.talosctl(node, "reset", ...flags);
+  await cluster.talosctl(node, "reset", "--wait=false", ...flags);
   await eventually(async () => assert.ok(await cluster.boots(node) > boots));
 }
 

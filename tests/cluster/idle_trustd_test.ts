@@ -33,7 +33,7 @@ containerTest("a worker joins and renews its certificate after trustd has exited
   const spec = JSON.parse(await Deno.readTextFile(path));
   spec.process.args.push(`talos.api.certlife=${LIFETIME_MS / 1_000}`);
   await Deno.writeTextFile(path, JSON.stringify(spec));
-  await cluster.talosctl(CONTROL_PLANE, "reboot");
+  await cluster.talosctl(CONTROL_PLANE, "reboot", "--wait=false");
   await eventually(async () => assert.equal(await cluster.boots(CONTROL_PLANE), 2));
   await eventually(async () => assert.ok(await isRunning()));
   await systemClock.sleep(JOIN_MS);

@@ -93,7 +93,7 @@ containerTest("the database keeps running during three rotations of the CAs", as
 containerTest("a forced reboot stops the pods in order, and keeps the data", async () => {
   const from = (await vm.console()).length;
   // The budget of the database allows no stop.
-  await talosctl("reboot", "--force");
+  await talosctl("reboot", "--wait=false", "--force");
   await vm.until(BOOTED, BOOT_MS, from);
   await untilDatabase(1);
 }, NEEDS);
@@ -102,7 +102,7 @@ containerTest("an upgrade stops the pods in order, and keeps the data", async ()
   await cluster.kubectl.print(["delete", "-n", "kube-system", "poddisruptionbudget", "database"]);
   installers[NEXT_TAG] = await renamedInstaller(NEXT_TAG, join(vm.directory, NEXT_TAG));
   const from = (await vm.console()).length;
-  await talosctl("upgrade", "--preserve", "--image", `${REPOSITORY}:${NEXT_TAG}`);
+  await talosctl("upgrade", "--wait=false", "--preserve", "--image", `${REPOSITORY}:${NEXT_TAG}`);
   await vm.until(/slot B is healthy and now permanent/, UPGRADE_MS, from);
   assert.doesNotMatch((await vm.console()).slice(from), /Cannot unmount|Cannot stop pod/);
   await untilDatabase(2);

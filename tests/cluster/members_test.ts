@@ -99,7 +99,7 @@ containerTest("the virtual IP address moves when its control plane is lost", asy
 containerTest("a graceful reset of a control plane is refused while another is down", async () => {
   const others = othersThan(lost.address);
   await assert.rejects(
-    cluster.talosctl(others[0]!, "reset", "--graceful"),
+    cluster.talosctl(others[0]!, "reset", "--wait=false", "--graceful"),
     /etcd member \w+ is unhealthy, and .* requires every member/,
   );
   assert.deepEqual(await answering(others), others);
@@ -187,7 +187,7 @@ containerTest("a control plane and a worker leave with a reset, and join again",
   const leaving = [MASTERS[1], WORKER];
   const member = (await cluster.members()).get(MASTERS[1]);
   await Promise.all(leaving.map(async (node) => {
-    await eventually(() => cluster.talosctl(node, "reset", "--graceful"));
+    await eventually(() => cluster.talosctl(node, "reset", "--wait=false", "--graceful"));
     await eventually(async () => assert.ok(!await cluster.isOn(node), `${node} still runs`));
   }));
   const staying = othersThan(MASTERS[1]).map((address) => cluster.node(address).name);
@@ -224,7 +224,7 @@ containerTest("upgrade-k8s replaces each component on three control planes in tu
 
 containerTest("the init node rejoins the cluster after losing /var", async () => {
   const before = await cluster.members();
-  await cluster.talosctl(FIRST, "reset", ...ERASE_VAR);
+  await cluster.talosctl(FIRST, "reset", "--wait=false", ...ERASE_VAR);
   await untilNewMember(FIRST, before.get(FIRST));
   await assertComplete();
   const after = await cluster.members();
@@ -240,7 +240,7 @@ containerTest("a snapshot restores the cluster after all control planes lost /va
   await eventually(() => cluster.writeMarker("not in the snapshot"));
   await Promise.all(MASTERS.map(async (node) => {
     const boots = await cluster.boots(node);
-    await cluster.talosctl(node, "reset", ...ERASE_VAR);
+    await cluster.talosctl(node, "reset", "--wait=false", ...ERASE_VAR);
     await eventually(async () => assert.ok(await cluster.boots(node) > boots));
   }));
   const restore = (...args: string[]) =>

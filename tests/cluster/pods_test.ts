@@ -34,7 +34,7 @@ function untilDatabase(stops: number): Promise<void> {
 async function reboot(...flags: string[]): Promise<string> {
   const from = (await cluster.console(WORKER)).length;
   const since = async () => (await cluster.console(WORKER)).slice(from);
-  await cluster.talosctl(WORKER, "reboot", ...flags);
+  await cluster.talosctl(WORKER, "reboot", "--wait=false", ...flags);
   await eventually(async () => assert.match(await since(), /(?<!re)boot sequence: done/));
   return await since();
 }
@@ -150,7 +150,7 @@ containerTest(
   "a reboot that a budget forbids is refused, and the database keeps running",
   async () => {
     await assert.rejects(
-      cluster.talosctl(WORKER, "reboot"),
+      cluster.talosctl(WORKER, "reboot", "--wait=false"),
       /cannot evict pod kube-system\/database-0: disruption budget database needs 1 .*--force/,
     );
     await untilDatabase(0);

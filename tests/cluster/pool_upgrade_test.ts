@@ -139,7 +139,13 @@ containerTest("a control plane rejoins etcd after an upgrade without preserve", 
   await cluster.kubectl.print(["delete", "pool", "machines"]);
   installers[LAST_TAG] = await renamedInstaller(LAST_TAG, join(vm.directory, LAST_TAG));
   const from = (await vm.console()).length;
-  await talosctl("upgrade", "--preserve=false", "--image", `${REPOSITORY}:${LAST_TAG}`);
+  await talosctl(
+    "upgrade",
+    "--wait=false",
+    "--preserve=false",
+    "--image",
+    `${REPOSITORY}:${LAST_TAG}`,
+  );
   const end = /reboot requested by upgrade|upgrade failed: .*\s/;
   assert.equal((await vm.until(end, CLUSTER_MS, from))[0], "reboot requested by upgrade");
   assert.deepEqual(await containers.memberNames(), containers.names);
@@ -155,7 +161,7 @@ containerTest("an upgrade is refused while another control plane is down", async
   await containers.kill(second!);
   const endpoint = ["--endpoints", containers.node(first!).address];
   await assert.rejects(
-    talosctl(...endpoint, "upgrade", "--image", `${REPOSITORY}:${NEXT_TAG}`),
+    talosctl(...endpoint, "upgrade", "--wait=false", "--image", `${REPOSITORY}:${NEXT_TAG}`),
     /etcd member \w+ is unhealthy, and .* requires every member/,
   );
 }, NEEDS);

@@ -153,7 +153,7 @@ containerTest("the upgrade keeps the images and the data of the pod", async () =
 containerTest("a rollback keeps them, and runs an image that the new release pulled", async () => {
   await talosctl("image", "pull", PULLED_AFTER);
   const images = await imageNames();
-  await talosctl("rollback");
+  await talosctl("rollback", "--wait=false");
   await untilRuns(previous);
   await assertHasImages(images);
   assert.deepEqual(await podData(), data);

@@ -31,7 +31,15 @@ containerTest("a release becomes permanent only when its pods reach another node
   await untilRecovered(cluster, /^node\./);
 
   const image = `${REPOSITORY}:${NEXT_TAG}`;
-  await user.print(["--nodes", MACHINE.ip, "upgrade", "--preserve", "--image", image]);
+  await user.print([
+    "--nodes",
+    MACHINE.ip,
+    "upgrade",
+    "--wait=false",
+    "--preserve",
+    "--image",
+    image,
+  ]);
   const [required] = await vm.until(/must pass these probes: .*\r?\n/, BOOT_MS);
   assert.match(required, /podStart, podNetwork, service, dns/);
   {

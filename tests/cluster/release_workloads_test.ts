@@ -61,7 +61,7 @@ containerTest("a release is rolled back when the pod of a DaemonSet stays unread
   await steady;
 
   const talosctl = (...args: string[]) => cluster.user.print(["--nodes", MACHINE.ip, ...args]);
-  await talosctl("upgrade", "--preserve", "--image", `${REPOSITORY}:${NEXT_TAG}`);
+  await talosctl("upgrade", "--wait=false", "--preserve", "--image", `${REPOSITORY}:${NEXT_TAG}`);
   const [line] = await vm.until(/not healthy yet: pod shop\/driver|now permanent/, UPGRADE_MS);
   assert.notEqual(line, "now permanent");
   const readStatus = async () => JSON.parse(await talosctl("get", "upgradestatus", "-o", "json"));

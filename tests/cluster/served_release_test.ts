@@ -72,7 +72,9 @@ containerTest("nodes reboot without serve, and the kubelet removes only other im
   await runDnsOnWorker(0);
   await server.disposeAsync();
   const since = new Date().toISOString();
-  await Promise.all([MASTER, WORKER].map((node) => cluster.talosctl(node, "reboot")));
+  await Promise.all(
+    [MASTER, WORKER].map((node) => cluster.talosctl(node, "reboot", "--wait=false")),
+  );
   await eventually(async () => {
     const { items } = await cluster.kubectl.get("-n", "kube-system", "pods");
     assert.equal(items.length, 7);

@@ -87,7 +87,7 @@ containerTest(
     });
     await expectCause(cluster, NODE, "disk.full");
 
-    await cluster.talosctl(NODE, "reset", "--graceful=false", "--reboot");
+    await cluster.talosctl(NODE, "reset", "--wait=false", "--graceful=false", "--reboot");
     const insecure = ["--insecure", "-n", cluster.node(NODE).address];
     await expectCause(cluster, NODE, "config.missing", insecure);
     assert.equal((await why(cluster, ...insecure)).nodes.length, 1);

@@ -73,8 +73,8 @@ containerTest("a control plane with a virtual IP and two workers form a cluster"
 containerTest("talosctl reads through a virtual IP, but refuses to change a node", async () => {
   await eventually(() => operator.expect(0, "-n", VIP, "version"));
   await assertUntouched([MASTER], async () => {
-    for (const command of ["reboot", "reset"]) {
-      const text = await operator.expect(1, "-n", VIP, command, "--wait");
+    for (const words of [["reboot"], ["reset", "--graceful=false"]]) {
+      const text = await operator.expect(1, "-n", VIP, ...words);
       assert.match(text, /virtual IP 10\.0\.2\.50.* on test-master-1, .* --nodes 10\.0\.2\.15/);
     }
   });

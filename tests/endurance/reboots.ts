@@ -47,7 +47,7 @@ export async function rebootRepeatedly(
     };
     await tail.next();
     const began = performance.now();
-    await user.print(["reboot"]);
+    await user.print(["reboot", "--wait=false"]);
     await until(
       async () => assert.match(await tail.read(), BOOTED),
       BOOT_MS,

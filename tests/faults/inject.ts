@@ -29,17 +29,17 @@ async function begin(cluster: ContainerCluster, fault: Fault): Promise<() => Pro
   say(`  ${name}: ${describe(fault)}`);
   if (fault.kind === "reboot") {
     return await restart(cluster, name, async () => {
-      if (fault.force) return await cluster.talosctl(name, "reboot", "--force");
+      if (fault.force) return await cluster.talosctl(name, "reboot", "--wait=false", "--force");
       // A node may refuse if it cannot move its pods.
-      await cluster.talosctl(name, "reboot").catch((error) => {
+      await cluster.talosctl(name, "reboot", "--wait=false").catch((error) => {
         say(`  ${name}: ${messageOf(error).trim()}`);
-        return cluster.talosctl(name, "reboot", "--force");
+        return cluster.talosctl(name, "reboot", "--wait=false", "--force");
       });
     });
   }
   if (fault.kind === "reset") {
     const labels = fault.keepsState ? ["--system-labels-to-wipe", "EPHEMERAL"] : [];
-    const args = ["reset", "--reboot", `--graceful=${fault.graceful}`, ...labels];
+    const args = ["reset", "--wait=false", "--reboot", `--graceful=${fault.graceful}`, ...labels];
     const restarted = await restart(cluster, name, () => cluster.talosctl(name, ...args));
     return async () => {
       await restarted();

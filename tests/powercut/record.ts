@@ -59,10 +59,10 @@ export async function recordInstallAndUpgrade(directory: string): Promise<Record
   await vm.until(BOOTED, BOOT_MS);
   await node.ready();
   const { length } = await vm.console();
-  await user.print(["upgrade", "--image", `${REPOSITORY}:${NEXT_TAG}`]);
+  await user.print(["upgrade", "--wait=false", "--image", `${REPOSITORY}:${NEXT_TAG}`]);
   await vm.until(/slot B is healthy and now permanent/, BOOT_MS, length);
   await node.ready();
-  await user.print(["shutdown"]);
+  await user.print(["shutdown", "--wait=false"]);
   await vm.off(BOOT_MS);
   await Deno.remove(written);
   return recording;

@@ -22,7 +22,7 @@ export async function upgraded(
   const { node, user, images } = machine;
   images[tag] = await renamedInstaller(tag, join(directory, tag), machine.secureBoot);
   const from = await machine.consoleOffset();
-  await user.print(["upgrade", "--image", `${REPOSITORY}:${tag}`, ...flags]);
+  await user.print(["upgrade", "--wait=false", "--image", `${REPOSITORY}:${tag}`, ...flags]);
   await node.vm.until(new RegExp(`slot ${slot} is healthy and now permanent`), UPGRADE_MS, from);
   await node.vm.until(BOOTED, BOOT_MS, from);
   await assertPermanent(machine, tag, slot);
