@@ -13,7 +13,7 @@
  * @module
  */
 export { exemptHint, exemptNamespaces, outsideTerms } from "./exempt.ts";
-export { admits, predictPlacement } from "./placement.ts";
+export { admits, isSelected, predictPlacement } from "./placement.ts";
 export { type PortList, readPorts } from "./ports.ts";
 export {
   FLAPPING_MS,

@@ -227,7 +227,11 @@ function matches(place: Place, { nodeSelector = {}, affinity }: PodSpec): boolea
   return !required || isSelected(place, required);
 }
 
-function isSelected({ name, labels }: Place, { nodeSelectorTerms }: NodeSelector): boolean {
+/** Whether a node meets the required node affinity of a pod or a volume. */
+export function isSelected(
+  { name, labels }: Pick<Place, "name" | "labels">,
+  { nodeSelectorTerms }: NodeSelector,
+): boolean {
   return nodeSelectorTerms.some(({ matchExpressions = [], matchFields = [] }) =>
     matchExpressions.every((one) => meets(labels[one.key], one)) &&
     matchFields.every((one) => meets(name, one))

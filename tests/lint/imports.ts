@@ -51,7 +51,7 @@ const TALOSCTL_ORDER: Order = [
   ["rollout"],
   ["preflight"],
   ["in_turn.ts"],
-  ["rotation", "backup", "sync", "serve", "support", "cluster", "dashboard", "move"],
+  ["rotation", "backup", "sync", "serve", "support", "cluster", "dashboard", "move", "erase"],
   ["commands"],
 ];
 

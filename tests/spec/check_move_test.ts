@@ -3,7 +3,7 @@
 /** `check-move` saves a Talos node's live configuration, checks it, and changes nothing. */
 import assert from "node:assert/strict";
 import { createSecrets, encodeConfig, generateConfig, NEWER_ETCD_IMAGE } from "$lib/config/mod.ts";
-import { MixedCluster } from "./mixed_cluster.ts";
+import { boundVolume, MixedCluster, pinnedTo } from "./mixed_cluster.ts";
 
 const INPUT = {
   clusterName: "demo",
@@ -69,12 +69,9 @@ Deno.test("check-move refuses one of our nodes, and anything but one node", asyn
   await assert.rejects(Deno.stat("x.yaml"), Deno.errors.NotFound);
 });
 
-Deno.test("check-move lists the PersistentVolumes whose data can be on the node", async () => {
+Deno.test("check-move fails if the reset would erase a bound volume", async () => {
   await using cluster = await startCluster();
   const { ours, talosControlPlane, talosWorker } = cluster;
-  const pinnedTo = (name: string) => ({
-    required: { nodeSelectorTerms: [{ matchExpressions: [{ values: [name] }] }] },
-  });
   const specs = {
     unpinned: { hostPath: { path: "/var/db" } },
     pinned: { csi: { driver: "local.example" }, nodeAffinity: pinnedTo(talosWorker.name) },
@@ -82,11 +79,17 @@ Deno.test("check-move lists the PersistentVolumes whose data can be on the node"
     remote: { csi: { driver: "nfs.example" } },
   };
   for (const [name, spec] of Object.entries(specs)) {
-    cluster.persistentVolumes.push({ metadata: { name }, spec });
+    cluster.persistentVolumes.push(boundVolume(name, spec));
   }
   const args = `check-move w.yaml -n ${talosWorker.address}`;
-  const { stdout } = await ours.run([talosControlPlane], args);
-  assert.match(stdout, /system disk: unpinned \(\/var\/db\)(,| and) pinned \(local\.example\)\n/);
+  const { code, stdout } = await ours.run([talosControlPlane], args);
+  const claims =
+    /their data: shop\/unpinned \(\/var\/db\), shop\/pinned \([^()]*local\.example\)[;\n]/;
+  assert.match(stdout, claims);
+  assert.equal(code, 1);
+  const allowed = await ours.run([talosControlPlane], `${args} --allow-data-loss`);
+  assert.match(allowed.stdout, claims);
+  assert.equal(allowed.code, 0);
 });
 
 Deno.test("check-move finds an etcd member whose node has been renamed", async () => {

@@ -73,8 +73,12 @@ rootTest("talosctl pcap writes the selected packets to a private file", async ()
 });
 
 Deno.test("talosctl wipe disk reports a disk that the node does not have", async () => {
-  const routes: Routes = (router) => router.service(StorageService, storageService(NO_STORAGE));
-  assert.match(await run(routes, "wipe", "disk", "/dev/sdx"), /^1 .*"sdx": there is no such disk/);
+  const routes: Routes = (router) => {
+    router.service(MachineService, { version: () => ({ messages: [{}] }) });
+    router.service(StorageService, storageService(NO_STORAGE));
+  };
+  const text = await run(routes, "wipe", "disk", "/dev/sdx", "--allow-data-loss");
+  assert.match(text, /^1 .*"sdx": there is no such disk/s);
 });
 
 Deno.test("talosctl netstat --pods names the pod of a socket, if the node knows it", async () => {

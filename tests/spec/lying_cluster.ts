@@ -5,7 +5,7 @@ import { Code, ConnectError, type HandlerContext } from "@connectrpc/connect";
 import { createSecrets, encodeSecrets, KUBERNETES_VERSION } from "$lib/config/mod.ts";
 import { CONTROL_PLANE_ORGANIZATIONS, type Routes, serveUnix } from "$lib/grpc/mod.ts";
 import { hoursMs, issueClientLeaf, issueServerLeaf, sans, tlsKey } from "$lib/pki/mod.ts";
-import { MachineStatus } from "$lib/resources/mod.ts";
+import { MachineStatus, Nodename } from "$lib/resources/mod.ts";
 import { APID_PORT } from "$lib/role/paths.ts";
 import { BOOT_ID_FILE } from "$lib/upgrade/mod.ts";
 import { ClusterService } from "$proto/cluster/cluster_pb.ts";
@@ -13,12 +13,14 @@ import { ConfigurationService } from "$proto/configuration/configuration_pb.ts";
 import { EtcdState, InspectService } from "$proto/inspect/inspect_pb.ts";
 import { MachineService } from "$proto/machine/machine_pb.ts";
 import { ResourceService } from "$proto/resource/resource_pb.ts";
+import { StorageService } from "$proto/storage/storage_pb.ts";
 import { startApid } from "../../cmd/apid/server.ts";
 import { backendsAt } from "../../cmd/apid/testing.ts";
 import { recipientRoutes } from "../../cmd/machined/api/recipient.ts";
 import { openFolder } from "../../cmd/talosctl/folder/mod.ts";
 import { denoHost } from "../../cmd/talosctl/host.ts";
 import { TestNode, type TestPki, testTalosconfig } from "../../cmd/talosctl/testing/cluster.ts";
+import { kubeconfigArchive } from "../../cmd/talosctl/testing/kubernetes.ts";
 import { freeAddress } from "../support/node.ts";
 import { Home, type Run } from "./spec.ts";
 
@@ -28,6 +30,7 @@ const SERVICES: readonly DescService[] = [
   InspectService,
   MachineService,
   ResourceService,
+  StorageService,
 ];
 
 /** A call that has arrived at a machine. */
@@ -51,6 +54,10 @@ export class Machine {
   stopsAfter: string | undefined;
   /** Calls of these methods fail with the given status. */
   failingMethods: Record<string, Code> = {};
+  /** The specs that it lists, by the first part of their type. */
+  resources: Record<string, object[]> = {};
+  /** The directories that it doesn't have. */
+  missingPaths: string[] = [];
 
   /** The name that it compares with requests. Changing it doesn't change its other responses. */
   nodeName: string;
@@ -83,6 +90,8 @@ export class LyingCluster implements AsyncDisposable {
   /** What the control planes answer to `Workloads`. */
   workloads: object[] = [];
   changes: object[] = [];
+  /** What the control planes answer to `Kubeconfig`. */
+  kubeconfig = "";
   /** The revision of the last restore of etcd, which all nodes follow at once. */
   #restoreRevision = 0n;
   pki!: TestPki;
@@ -204,6 +213,9 @@ export class LyingCluster implements AsyncDisposable {
         if (request.id === "v1alpha1") {
           return { resource: { spec: { yaml: Buffer.from(machine.config) } } };
         }
+        if (request.type === Nodename.type) {
+          return { resource: { spec: { yaml: Buffer.from(`nodename: ${machine.name}`) } } };
+        }
         if (request.type === MachineStatus.type) {
           const yaml = Buffer.from("{ stage: running, status: { ready: true } }");
           return { resource: { spec: { yaml } } };
@@ -234,6 +246,23 @@ export class LyingCluster implements AsyncDisposable {
     }
   }
 
+  async *#stream(
+    machine: Machine,
+    method: string,
+    { path, root = "", type = "" }: Partial<Record<string, string>>,
+    record: () => void,
+  ): AsyncGenerator<object> {
+    record();
+    if (machine.missingPaths.includes(root)) throw new ConnectError("no such file", Code.NotFound);
+    if (path === BOOT_ID_FILE) yield { bytes: Buffer.from(`boot of ${machine.name}`) };
+    if (method === "Kubeconfig" && this.kubeconfig) {
+      for await (const bytes of kubeconfigArchive(this.kubeconfig)) yield { bytes };
+    }
+    for (const spec of machine.resources[type.replace(/\..*/, "")] ?? []) {
+      yield { resource: { spec: { yaml: Buffer.from(JSON.stringify(spec)) } } };
+    }
+  }
+
   /** Serves every method, so that no call goes unnoticed. */
   #routes(machine: Machine): Routes {
     const handler = (method: DescMethod) => {
@@ -247,12 +276,8 @@ export class LyingCluster implements AsyncDisposable {
         if (method.name === machine.stopsAfter) machine.failsWith = Code.Unavailable;
       };
       if (method.methodKind === "server_streaming") {
-        return async function* (request: { path?: string }, context: HandlerContext) {
-          record(request as never, context);
-          if (request.path === BOOT_ID_FILE) {
-            yield { bytes: Buffer.from(`boot of ${machine.name}`) };
-          }
-        };
+        return (request: never, context: HandlerContext) =>
+          this.#stream(machine, method.name, request, () => record(request, context));
       }
       return (request: never, context: HandlerContext) => {
         record(request, context);

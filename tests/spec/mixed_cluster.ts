@@ -21,6 +21,18 @@ import { LyingCluster, Machine } from "./lying_cluster.ts";
 
 const COMPONENTS = ["kube-apiserver", "kube-controller-manager", "kube-scheduler"];
 
+/** Returns a PersistentVolume that is bound to the claim `shop/NAME`. */
+export function boundVolume(name: string, spec: object): object {
+  const claimRef = { namespace: "shop", name };
+  return { metadata: { name }, spec: { ...spec, claimRef }, status: { phase: "Bound" } };
+}
+
+/** Returns a volume's node affinity for one node. */
+export function pinnedTo(name: string): object {
+  const matchExpressions = [{ key: "kubernetes.io/hostname", operator: "In", values: [name] }];
+  return { required: { nodeSelectorTerms: [{ matchExpressions }] } };
+}
+
 export class MixedCluster implements AsyncDisposable {
   readonly talosControlPlane = new Machine("talos-cp", "control-plane");
   /** It answers like a control plane wherever a worker is able to. */
@@ -31,8 +43,8 @@ export class MixedCluster implements AsyncDisposable {
   readonly liveConfigs = new Map<Machine, string>();
   readonly persistentVolumes: object[] = [];
   readonly apids = new Map<Machine, TalosApid>();
+  kubeconfig = "";
   readonly #opened = new AsyncDisposableStack();
-  #kubeconfig = "";
 
   private constructor(readonly ours: LyingCluster) {
     this.#opened.use(ours);
@@ -74,7 +86,7 @@ export class MixedCluster implements AsyncDisposable {
     // Our resource service also has a method `List`, and Talos 1.x lacks that service.
     if (!method || name === "List") return undefined;
     if (name === "Kubeconfig") {
-      const parts = await Array.fromAsync(kubeconfigArchive(this.#kubeconfig));
+      const parts = await Array.fromAsync(kubeconfigArchive(this.kubeconfig));
       return parts.map((bytes) => encode(method, { bytes }));
     }
     if (name === "Events") return [encode(method, {})];
@@ -135,7 +147,7 @@ export class MixedCluster implements AsyncDisposable {
     );
     this.#opened.use(server);
     const url = `https://127.0.0.1:${server.addr.port}`;
-    this.#kubeconfig = encodeKubeconfig({ cluster: "test", server: url, ca: ca.crt, client: leaf });
+    this.kubeconfig = encodeKubeconfig({ cluster: "test", server: url, ca: ca.crt, client: leaf });
   }
 
   #objects({ pathname }: URL): object[] {

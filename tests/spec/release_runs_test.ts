@@ -51,11 +51,11 @@ Deno.test("talosctl rollback stops at a node that starts the same release again"
 Deno.test("talosctl rollback of one node returns at once, unless it is told to wait", async () => {
   await using cluster = await FakeReleases.start();
   const { b, c } = cluster;
-  const { stderr } = await cluster.run(`rollback -n ${b.address}`);
+  const { stderr } = await cluster.run(`rollback --wait=false -n ${b.address}`);
   assert.equal(stderr, `${b.address}: the rollback has started\n`);
   assert.deepEqual(b.requests, ["rollback"]);
   assert.match(
-    (await cluster.run(`rollback --wait -n ${c.address}`)).stderr,
+    (await cluster.run(`rollback -n ${c.address}`)).stderr,
     /is running \S+ in slot B/,
   );
 });

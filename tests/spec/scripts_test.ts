@@ -99,7 +99,7 @@ Deno.test("talosctl reboot waits with --timeout, also for an operator", async ()
       throw new ConnectError("only for os:admin", Code.PermissionDenied);
     },
   });
-  await run(home, "reboot --mode powercycle");
+  await run(home, "reboot --mode powercycle --wait=false");
   assert.match(await run(home, "reboot --timeout 0s", 1), /after 0s .*: the node is rebooting\n$/);
 });
 
@@ -115,5 +115,8 @@ Deno.test("talosctl reset --wait fails with the error of the sequence", async ()
       yield { data: { typeUrl: event.$typeName, value: toBinary(SequenceEventSchema, event) } };
     },
   });
-  assert.match(await run(home, "reset --timeout 20s", 1), /the reset failed, .*: no quorum\n$/);
+  assert.match(
+    await run(home, "reset -n a --graceful=false --timeout 20s", 1),
+    /the reset failed, .*: no quorum\n$/,
+  );
 });

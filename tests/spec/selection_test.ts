@@ -138,7 +138,7 @@ class Clusters extends AsyncDisposableStack {
         const events = { events: [{ msg: ADVICE, ts: {} }] };
         return { messages: [{ services: [{ id: "kubelet", events }] }] };
       },
-      reset: () => ({ messages: [{}] }),
+      reboot: () => ({ messages: [{}] }),
       shutdown() {
         throw new ConnectError(ADVICE, Code.FailedPrecondition);
       },
@@ -176,7 +176,7 @@ function selecting(selector: string, value: string, line: string): [string[], En
 }
 
 const NODE_COMMANDS = [
-  "reset --graceful=false --wait=false",
+  "reboot --wait=false",
   "version",
   "why",
   "backup now",

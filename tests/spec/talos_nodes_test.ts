@@ -140,7 +140,8 @@ Deno.test("other commands say to use Talos' own client, and send Talos no change
     "etcd remove-member cp1",
   ];
   for (const command of commands) {
-    assertRun(await ours.run([talosControlPlane], command), 1, USE_TALOS);
+    const withoutNodes = command === "reset" ? /needs --nodes/ : USE_TALOS;
+    assertRun(await ours.run([talosControlPlane], command), 1, withoutNodes);
     for (const endpoint of [talosControlPlane, ours.first]) {
       for (const { address } of [talosControlPlane, talosWorker]) {
         assertRun(await ours.run([endpoint], `${command} -n ${address}`), 1, USE_TALOS);
@@ -321,6 +322,10 @@ Deno.test("a rollout of our nodes passes if all control planes run Talos", async
   const sync = await ours.home.run(["sync", "--yes"]);
   assertRun(sync, 0, /workloads will not be checked, because all control plane nodes run Talos/);
   assert.ok(ours.worker.takeMethods().includes("ApplyConfiguration"));
-  assertRun(await ours.run([talosControlPlane], `reboot -n ${ours.worker.address}`), 0, /./);
+  assertRun(
+    await ours.run([talosControlPlane], `reboot --wait=false -n ${ours.worker.address}`),
+    0,
+    /./,
+  );
   assertUnchanged(cluster);
 });

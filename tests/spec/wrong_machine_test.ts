@@ -121,7 +121,7 @@ Deno.test("talosctl sync changes nothing if another machine takes an address aft
       second.nodeName = worker.nodeName = "other";
       return "yes";
     };
-    const words = ["sync", "--remove", host];
+    const words = ["sync", "--remove", host, "--allow-data-loss"];
     const { code, stderr } = await home.run(words, {}, { interactive: true, stdinLine });
     assert.equal(code, 1);
     assert.ok(stderr.includes(`meant for node ${host}, but this machine is other`), stderr);
@@ -136,8 +136,8 @@ Deno.test("talosctl refuses to change another machine at the address of a folder
   await Deno.writeTextFile("w.yaml", worker.config);
   worker.nodeName = "other";
   const commands = {
-    Reset: "reset",
-    Upgrade: "upgrade --image installer:v1",
+    Reset: "reset --graceful=false --wait=false",
+    Upgrade: "upgrade --image installer:v1 --wait=false",
     ApplyConfiguration: "apply-config -f w.yaml",
     ServiceRestart: "service kubelet restart",
   };
@@ -188,7 +188,7 @@ Deno.test("talosctl changes no node through a virtual IP, as a node or as the en
   await using cluster = await LyingCluster.start();
   const { first, second } = cluster;
   second.virtualIps = [second.address];
-  for (const command of ["reboot", "shutdown", "etcd leave"]) {
+  for (const command of ["reboot --wait=false", "shutdown --wait=false", "etcd leave"]) {
     const runs = [
       await cluster.run([first], `${command} -n ${second.address}`),
       await cluster.run([second], command),
@@ -200,7 +200,7 @@ Deno.test("talosctl changes no node through a virtual IP, as a node or as the en
   }
   assert.deepEqual(second.takeMethods(), []);
   // The virtual IP may still forward a change, and serve calls that only read.
-  assert.equal((await cluster.run([second], `reboot -n ${first.address}`)).code, 0);
+  assert.equal((await cluster.run([second], `reboot --wait=false -n ${first.address}`)).code, 0);
   assert.equal((await cluster.run([second], "etcd members")).code, 0);
 });
 
@@ -210,7 +210,7 @@ Deno.test("talosctl sync --remove stops if a node goes silent without confirming
   // There is no Kubernetes to delete a Node from.
   cluster.nodes.pop();
   worker.stopsAfter = "Reset";
-  const { code, stderr } = await home.run(["sync", "--yes", "--remove", "w"]);
+  const { code, stderr } = await home.run(["sync", "--yes", "--remove", "w", "--allow-data-loss"]);
   assert.equal(code, 1);
   assert.match(stderr, /the erase was started, but the node has not confirmed[^]*\nStopped: /);
 });

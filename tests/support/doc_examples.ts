@@ -83,3 +83,11 @@ export function tutorialFile(path: string): string {
   assert.ok(rest !== undefined, `the tutorial does not create ${path}`);
   return rest.slice(0, rest.indexOf("EOF\n"));
 }
+
+/** Returns the lines of the shell block after `<!-- procedure: NAME -->` on a page in docs. */
+export function documentedCommands(page: string, name: string): string[] {
+  const text = Deno.readTextFileSync(join(ROOT, "docs", page));
+  const block = new RegExp(`<!-- procedure: ${name} -->\\s+\`\`\`sh\n([^]*?)\n\`\`\``).exec(text);
+  assert.ok(block?.[1], `${page} has no procedure ${name}`);
+  return block[1].split("\n");
+}

@@ -1,5 +1,6 @@
 import { exactly, ExitStatus, flag, UsageError } from "$lib/cli/mod.ts";
 import { printable } from "$lib/text/mod.ts";
+import { ALLOW_DATA_LOSS } from "../erase/flags.ts";
 import { isStdout } from "../files.ts";
 import { checkMove } from "../move/check.ts";
 import { readTalosNode } from "../move/facts.ts";
@@ -14,8 +15,8 @@ control plane node, the file also gets the image of the etcd version that the cl
 existing file is never overwritten: it is checked instead, so you can edit it and check again.
 
 The command changes nothing in the cluster. It exits with status 1 if the file is invalid or has the
-wrong versions, or if etcd, the cluster endpoint or your talosconfig depends on the node. It also
-lists what the node will lose, and what it couldn't check.
+wrong versions, or if etcd, the cluster endpoint, your talosconfig or a bound PersistentVolume
+depends on the node. It also lists what the node will lose, and what it couldn't check.
 
 Examples:
   talosctl check-move worker-1.yaml --nodes 10.0.0.6`,
@@ -24,8 +25,9 @@ Examples:
     allowDowntime: flag.boolean(
       "accept an API outage if the node is the endpoint or the only etcd member",
     ),
+    allowDataLoss: ALLOW_DATA_LOSS,
   },
-  async run({ allowDowntime }, session: Session, [path = ""]) {
+  async run({ allowDowntime, allowDataLoss }, session: Session, [path = ""]) {
     const { out, heartbeat, selection } = session;
     if (isStdout(path)) throw new UsageError("check-move needs a file name, and cannot use stdout");
     const [address, ...others] = await session.namedNodes();
@@ -35,7 +37,12 @@ Examples:
     const client = await session.client();
     const node = await readTalosNode(client, address);
     const { endpoints } = await selection.configuredTarget();
-    const request = { path, allowsDowntime: allowDowntime, endpoints };
+    const request = {
+      path,
+      allowsDowntime: allowDowntime,
+      allowsDataLoss: allowDataLoss,
+      endpoints,
+    };
     const report = await heartbeat
       .during(address, "checking the cluster", () => checkMove(client, node, request));
     if (out.encode) {

@@ -6,6 +6,7 @@ import {
   RecoverRequest_Source,
 } from "$proto/machine/machine_pb.ts";
 import type { Client } from "../client/client.ts";
+import { ALLOW_DATA_LOSS } from "../erase/flags.ts";
 import {
   startStop,
   startUpgrade,
@@ -20,20 +21,12 @@ import { command, type Session, tableCommand } from "../session.ts";
 
 function waitFlags(until: string) {
   return {
-    wait: flag.undecided(
-      `show progress and wait until ${until}`,
-      "true in a terminal or with --timeout",
-    ),
+    wait: flag.boolean(`show progress and wait until ${until}`, { fallback: true }),
     timeout: flag.duration("timeout for --wait", { fallback: 30 * 60_000 }),
   };
 }
 
 type WaitFlags = Values<ReturnType<typeof waitFlags>>;
-
-/** Scripts for Talos 0.9 expect the command to return at once. They have no --timeout. */
-function shouldWait({ host, given }: Session, { wait }: WaitFlags): boolean {
-  return wait ?? (host.interactive || given.has("timeout"));
-}
 
 /** The flags that only a run has, which changes the nodes in turn. */
 const RUN_FLAGS = [...Object.keys(PACE_FLAGS), "output"];
@@ -45,7 +38,7 @@ function stopAtOnce(
   order: StopOrder,
   flags: WaitFlags,
 ): Promise<void> {
-  if (!shouldWait(session, flags)) return startStop(session, client, order);
+  if (!flags.wait) return startStop(session, client, order);
   return stopAndWait(session, client, order, { timeoutMs: flags.timeout });
 }
 
@@ -63,6 +56,7 @@ Examples:
       short: "p",
       fallback: true,
     }),
+    allowDataLoss: ALLOW_DATA_LOSS,
     stage: flag.boolean("reboot first, and install the release before any services start", {
       short: "s",
     }),
@@ -89,9 +83,14 @@ Examples:
     const inTurn = goesInTurn(client, flags.parallel, { wait: flags.wait });
     if (!inTurn) refuseRolloutFlags(session, RUN_FLAGS);
     session.out.encode = await encoding(flags.output);
-    if (!preserve) await confirmErasure(session, client, "EPHEMERAL");
+    if (!preserve) {
+      const { approveErasure } = await import("../erase/selected.ts");
+      const erasure = { labels: ["EPHEMERAL"] };
+      await approveErasure(session, client, { erasure, allowsDataLoss: flags.allowDataLoss });
+      await confirmErasure(session, client, "EPHEMERAL");
+    }
     if (!inTurn) {
-      if (!shouldWait(session, flags)) return await startUpgrade(session, client, order);
+      if (!flags.wait) return await startUpgrade(session, client, order);
       return await upgradeAndWait(session, client, order, { timeoutMs });
     }
     const { changeInTurn } = await import("../in_turn.ts");
@@ -112,14 +111,16 @@ export const resetCommand = command({
 By default, this erases the entire system disk. To erase only some partitions, pass their labels to
 --system-labels-to-wipe: EFI, META, STATE (the configuration) or EPHEMERAL (/var).
 
-The command asks for confirmation only in a terminal, and only if you don't pass --nodes.
+Nothing is erased if a bound PersistentVolume would lose its data, or if etcd would lose its last
+member. Name the nodes with --nodes. In a terminal, you can also confirm the context's nodes.
 
 Examples:
-  talosctl reset --reboot --system-labels-to-wipe EPHEMERAL   # erase /var, keep the configuration`,
+  talosctl reset --nodes 10.0.0.7 --reboot --system-labels-to-wipe EPHEMERAL   # erase only /var`,
   flags: {
     graceful: flag.boolean("drain the node and remove it from etcd first", {
       fallback: true,
     }),
+    allowDataLoss: ALLOW_DATA_LOSS,
     reboot: flag.boolean("reboot afterward instead of powering off"),
     systemLabelsToWipe: flag.list(
       "erase only the system partitions with these labels",
@@ -138,6 +139,14 @@ Examples:
       );
     }
     const client = await session.changingClient();
+    const canConfirm = session.host.interactive && client.nodes.length > 0;
+    if (session.target.nodes.length === 0 && !canConfirm) {
+      throw new UsageError("reset needs --nodes: name the nodes to erase");
+    }
+    const { approveErasure } = await import("../erase/selected.ts");
+    const erasure = { labels, systemDisk: labels.length === 0 };
+    const allowsDataLoss = flags.allowDataLoss;
+    await approveErasure(session, client, { erasure, graceful, allowsDataLoss });
     await confirmErasure(session, client, labels.join(", ") || "the system disk");
     const systemPartitionsToWipe = labels.map((label) => ({ label, wipe: true }));
     const request = { graceful, reboot, systemPartitionsToWipe };
@@ -146,6 +155,7 @@ Examples:
       action: "reset",
       // Not "ready": a control plane without its data may need a bootstrap first.
       end: reboot && keepsConfig ? "booted" : "stopped",
+      confirmsErase: labels.length > 0,
       remark: `; the node will ${reboot ? "reboot" : "shut down"} when it finishes`,
       send: (nodes) => nodes.unaryEach(MachineService.method.reset, request),
     };

@@ -19,6 +19,9 @@ const REBOOTING = "127.0.0.1:1";
 
 const RESET = "the reset has started; the node will shut down when it finishes\n";
 
+/** These nodes have no Kubernetes, and never stop. */
+const RESET_NOW = ["reset", "--graceful=false", "--wait=false"];
+
 /** The answer that the user types on a terminal. Undefined without a terminal. */
 let answer: string | undefined;
 
@@ -57,15 +60,15 @@ Deno.test("commands that change a node do not call the second endpoint if the fi
   });
   const target = { endpoints: [REBOOTING, second.endpoint] };
   const refused = `1 Cannot reach ${REBOOTING}: connection refused\n`;
-  for (const args of [["reset"], ["upgrade", "--wait"], ["bootstrap"], ["reboot"]]) {
+  for (const args of [["upgrade"], ["bootstrap"], ["reboot"]]) {
     assert.equal(await run(pki, target, ...args), refused, args[0]);
   }
   assert.equal(await run(pki, target, "apply-config", "--confirm"), refused);
   assert.equal(await run(pki, target, "service", "kubelet", "restart"), refused);
   assert.equal(resets, 0);
   assert.equal(await run(pki, target, "version"), "0 ", "any endpoint may answer a query");
-  const named = await run(pki, target, "-n", "10.0.0.2", "reset");
-  assert.equal(named, `0 10.0.0.2: ${RESET}`, "any endpoint forwards to a named node");
+  const named = await run(pki, target, "-n", "10.0.0.2", ...RESET_NOW);
+  assert.ok(named.endsWith(`10.0.0.2: ${RESET}`), "any endpoint forwards to a named node");
   assert.equal(resets, 1);
 });
 
@@ -88,7 +91,7 @@ Deno.test("talosctl upgrade --wait reports why a machine without releases cannot
   assert.match(errors, new RegExp(`^1 .*${reason}\\n$`, "s"));
 });
 
-Deno.test("talosctl upgrade --force --wait follows the repair of a machine that was started from a USB stick", async () => {
+Deno.test("talosctl upgrade --force follows the repair of a machine that was started from a USB stick", async () => {
   const pki = await testPki();
   let isRepaired = false;
   await using node = await TestNode.start(pki, (router) => {
@@ -111,7 +114,7 @@ Deno.test("talosctl upgrade --force --wait follows the repair of a machine that 
     });
   });
   const target = { endpoints: [node.endpoint] };
-  const errors = await run(pki, target, "upgrade", "--force", "--wait");
+  const errors = await run(pki, target, "upgrade", "--force");
   assert.match(errors, /^0 .*v0\.2\.0 in slot A is permanent\n$/s);
 });
 
@@ -128,25 +131,17 @@ Deno.test("talosctl reset asks on a terminal before it erases nodes that only th
   });
   const target = { endpoints: [node.endpoint], nodes: ["10.0.0.2", "10.0.0.3"] };
   const question = "This will erase the system disk on 10.0.0.2, 10.0.0.3. Continue? [y/N]\n";
+  const reset = async (...flags: string[]) =>
+    (await run(pki, target, ...flags, ...RESET_NOW)).replace(/warning: .*\n/, "");
   answer = "";
-  assert.match(await run(pki, target, "reset"), /^1 This will erase .*\nNothing was erased; /);
+  assert.match(await reset(), /^1 This will erase .*\nNothing was erased; /);
   assert.equal(resets, 0);
   answer = "y";
-  assert.equal(
-    await run(pki, target, "reset", "--wait=false"),
-    `0 ${question}10.0.0.2, 10.0.0.3: ${RESET}`,
-  );
-  assert.equal(
-    await run(pki, target, "-n", "10.0.0.2", "reset", "--wait=false"),
-    `0 10.0.0.2: ${RESET}`,
-  );
+  assert.equal(await reset(), `0 ${question}10.0.0.2, 10.0.0.3: ${RESET}`);
+  assert.equal(await reset("-n", "10.0.0.2"), `0 10.0.0.2: ${RESET}`);
   answer = undefined;
-  assert.equal(
-    await run(pki, target, "reset"),
-    `0 10.0.0.2, 10.0.0.3: ${RESET}`,
-    "scripts do not have a terminal",
-  );
-  assert.equal(resets, 5, "one per node");
+  assert.match(await reset(), /^1 reset needs --nodes/, "scripts do not have a terminal");
+  assert.equal(resets, 3, "one per node");
 });
 
 Deno.test("talosctl apply-config does not send the configuration of one machine to all nodes of the context", async () => {
@@ -208,8 +203,28 @@ Deno.test("talosctl upgrade --parallel calls each control plane through its own 
   // talosctl shuffles the endpoints, so a single run could pass by chance.
   for (let runs = 0; runs < 3; runs++) {
     calls.clear();
-    assert.match(await run(pki, target, "upgrade", "--parallel"), /^0 /);
+    assert.match(await run(pki, target, "upgrade", "--parallel", "--wait=false"), /^0 /);
     assert.deepEqual(controlPlanes.map((node) => calls.get(node)), controlPlanes);
     assert.ok(calls.has("worker"));
   }
+});
+
+Deno.test("talosctl bootstrap --recover-from waits until a booting node has loaded etcd", async () => {
+  const pki = await testPki();
+  let lists = 0;
+  await using node = await TestNode.start(pki, (router) => {
+    testRoutes(router, {
+      serviceList: () => ({ messages: [{ services: lists++ > 0 ? [{ id: "etcd" }] : [] }] }),
+      etcdRecover() {
+        throw new ConnectError(`uploaded after ${lists} checks`, Code.Aborted);
+      },
+    });
+    const yaml = new TextEncoder().encode("stage: booting");
+    router.service(ResourceService, {
+      get: () => ({ messages: [{ resource: { spec: { yaml } } }] }),
+    });
+  });
+  const args = ["bootstrap", "--force", "--recover-from", import.meta.filename!];
+  const errors = await run(pki, { endpoints: [node.endpoint] }, ...args);
+  assert.match(errors, /the node is still booting\n.*uploaded after 2 checks/s);
 });

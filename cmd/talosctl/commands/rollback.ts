@@ -14,10 +14,7 @@ Each node reboots into the other release on its disk, so a second rollback undoe
 Multiple nodes are rolled back one at a time, in the order given in --nodes.`,
   flags: {
     force: flag.boolean("ignore PodDisruptionBudgets"),
-    wait: flag.undecided(
-      "wait until the node is running the other release",
-      "true with multiple nodes or with --timeout",
-    ),
+    wait: flag.boolean("wait until the node is running the other release", { fallback: true }),
     timeout: flag.duration("timeout for --wait", { fallback: 30 * 60_000 }),
     ...PACE_FLAGS,
     skipWorkloadCheck: SKIP_WORKLOAD_CHECK,
@@ -29,8 +26,7 @@ Multiple nodes are rolled back one at a time, in the order given in --nodes.`,
     const client = await session.undoingClient();
     if (!goesInTurn(client, parallel, { wait })) {
       refuseRolloutFlags(session, [...Object.keys(PACE_FLAGS), "output"]);
-      const waits = wait ?? session.given.has("timeout");
-      if (waits) return await rollBackAndWait(session, client, force, { timeoutMs });
+      if (wait) return await rollBackAndWait(session, client, force, { timeoutMs });
       return await startRollback(session, client, force);
     }
     session.out.encode = await encoding(flags.output);

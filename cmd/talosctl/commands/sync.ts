@@ -1,4 +1,5 @@
 import { didYouMean, ExitStatus, flag, UsageError, type Values } from "$lib/cli/mod.ts";
+import { ALLOW_DATA_LOSS } from "../erase/flags.ts";
 import { FILTER_FLAGS, RENDER_FLAGS } from "../folder/flags.ts";
 import { SKIP_WORKLOAD_CHECK } from "../nodes/machine_configs.ts";
 import { encoding } from "../output/printer.ts";
@@ -15,6 +16,7 @@ const FLAGS = {
   ),
   promote: flag.list("workers to turn into control plane nodes, which gives them all cluster keys"),
   remove: flag.list("nodes to remove from the cluster and erase, by host, node name or address"),
+  allowDataLoss: ALLOW_DATA_LOSS,
   downgrade: flag.boolean("allow a kubernetesVersion older than the running one"),
   force: flag.boolean(
     "continue even if a previous rollout may have broken the cluster, the change conflicts " +

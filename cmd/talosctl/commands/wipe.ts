@@ -3,6 +3,7 @@ import {
   BlockDeviceWipeDescriptor_Method as Method,
   StorageService,
 } from "$proto/storage/storage_pb.ts";
+import { ALLOW_DATA_LOSS } from "../erase/flags.ts";
 import { command, type Session } from "../session.ts";
 
 /** Time limit for wiping a disk. A large hard disk needs most of a day for ZEROES. */
@@ -12,6 +13,7 @@ const diskCommand = command({
   summary: "Erase disks or partitions that the node isn't using, such as sdb",
   args: { usage: "<device>...", min: 1, max: Infinity },
   flags: {
+    allowDataLoss: ALLOW_DATA_LOSS,
     "drop-partition": flag.boolean("also delete a volume's partition to free its space"),
     method: flag.string(
       "FAST erases only the start and end of the device; ZEROES overwrites all of it",
@@ -30,6 +32,9 @@ const diskCommand = command({
       method,
       dropPartition: flags["drop-partition"],
     }));
+    const { approveErasure } = await import("../erase/selected.ts");
+    const erasure = { devices: devices.map(({ device }) => `/dev/${device}`) };
+    await approveErasure(session, client, { erasure, allowsDataLoss: flags.allowDataLoss });
     await client.unary(StorageService.method.blockDeviceWipe, { devices }, { timeoutMs: WIPE_MS });
   },
 });

@@ -3,7 +3,8 @@ import { isIP } from "node:net";
 import { canonicalIp } from "$lib/codec/mod.ts";
 import { isControlPlane, splitUrl } from "$lib/config/mod.ts";
 import { staticIps } from "../nodes/machine_configs.ts";
-import { healthyPeers, isMemberOf, isSameHost, type Member, virtualIpsOf } from "./facts.ts";
+import { isSameHost } from "../nodes/talos_nodes.ts";
+import { healthyPeers, isMemberOf, type Member, virtualIpsOf } from "./facts.ts";
 import {
   addressesOf,
   change,

@@ -3,14 +3,12 @@ import { lookup } from "node:dns/promises";
 import { fromBinary } from "@bufbuild/protobuf";
 import { BytesValueSchema } from "@bufbuild/protobuf/wkt";
 import { parse } from "yaml";
-import { isExpectedNode } from "$lib/access/mod.ts";
 import { canonicalIp } from "$lib/codec/mod.ts";
 import { type MachineConfig, parseConfig, splitUrl, virtualIps } from "$lib/config/mod.ts";
 import type { EtcdMember } from "$lib/diagnosis/mod.ts";
 import {
   eachObject,
   isControlPlaneNode,
-  type KubeClient,
   type KubeNode,
   nodeAddress,
   TYPES,
@@ -22,10 +20,13 @@ import type { Client } from "../client/client.ts";
 import { hostOf } from "../client/route.ts";
 import { talosVersionOf } from "../client/talos.ts";
 import { findTalosControlPlane } from "../client/talos_control_plane.ts";
+import type { Device } from "../erase/erasure.ts";
+import { DISCOVERED_VOLUMES } from "../erase/node.ts";
+import { type BoundVolume, readBoundVolumes } from "../erase/volumes.ts";
 import { withoutUnsupported } from "../folder/import/unsupported.ts";
 import { KubeAccess } from "../kubernetes/access.ts";
 import { withEndpoint } from "../nodes/direct.ts";
-import { listEtcdMembers, readEtcdService } from "../nodes/talos_nodes.ts";
+import { isSameHost, listEtcdMembers, readEtcdService } from "../nodes/talos_nodes.ts";
 
 const CALL = { timeoutMs: 10_000 };
 const KUBERNETES_MS = 30_000;
@@ -64,17 +65,7 @@ export interface KubernetesFacts {
   /** The API server's version, such as `v1.35.4`. */
   readonly version: string;
   readonly nodes: readonly KubeNode[];
-  readonly localVolumes: readonly LocalVolume[];
-}
-
-/** A PersistentVolume that is a directory or a device on certain nodes. */
-export interface LocalVolume {
-  /** The name of its claim, or its own name if it has none. */
-  readonly name: string;
-  /** For a CSI volume, this is the name of its driver. */
-  readonly path: string;
-  /** The label values in its node affinity, usually host names. Empty if it has no affinity. */
-  readonly hosts: readonly string[];
+  readonly volumes: readonly BoundVolume[];
 }
 
 export interface ClusterFacts {
@@ -130,6 +121,11 @@ async function readSystemDisk(direct: Client): Promise<string | undefined> {
   return parse(disk?.spec?.yamlSpec ?? "")?.devPath;
 }
 
+export async function readDevices(direct: Client): Promise<Device[]> {
+  const resources = await listResources(direct, DISCOVERED_VOLUMES);
+  return resources.flatMap(({ spec }) => parse(spec?.yamlSpec ?? "") ?? []);
+}
+
 async function readHostname(direct: Client): Promise<string> {
   const [answer] = await direct.unary(MachineService.method.hostname, {}, CALL);
   return answer?.message.hostname ?? "";
@@ -172,7 +168,7 @@ export async function readCluster(
   return { etcd, kubernetes, endpointAddresses, otherVirtualIps, clientEndpoints };
 }
 
-function attempt<T>(read: () => Promise<T>): Promise<Fact<T>> {
+export function attempt<T>(read: () => Promise<T>): Promise<Fact<T>> {
   return read().catch((error) => new Error(messageOf(error)));
 }
 
@@ -218,41 +214,8 @@ async function readKubernetes(controlPlane: Client): Promise<KubernetesFacts> {
   return {
     version: await kube.version({ signal }),
     nodes: await Array.fromAsync(eachObject<KubeNode>(kube, TYPES.nodes, {}, { signal })),
-    localVolumes: await readLocalVolumes(kube, signal),
+    volumes: await readBoundVolumes(kube, { signal }),
   };
-}
-
-interface PersistentVolume {
-  readonly metadata: { readonly name: string };
-  readonly spec: {
-    readonly claimRef?: { readonly namespace: string; readonly name: string };
-    readonly local?: { readonly path: string };
-    readonly hostPath?: { readonly path: string };
-    readonly csi?: { readonly driver: string };
-    readonly nodeAffinity?: { readonly required?: { readonly nodeSelectorTerms: SelectorTerm[] } };
-  };
-}
-
-interface SelectorTerm {
-  readonly matchExpressions?: readonly { readonly values?: readonly string[] }[];
-}
-
-async function readLocalVolumes(kube: KubeClient, signal: AbortSignal): Promise<LocalVolume[]> {
-  const volumes: LocalVolume[] = [];
-  const all = eachObject<PersistentVolume>(kube, TYPES.persistentVolumes, {}, { signal });
-  for await (const { metadata, spec } of all) {
-    const { claimRef, local, hostPath, csi, nodeAffinity } = spec;
-    const hosts = (nodeAffinity?.required?.nodeSelectorTerms ?? [])
-      .flatMap(({ matchExpressions = [] }) => matchExpressions)
-      .flatMap(({ values = [] }) => values);
-    // A CSI volume without node affinity is network storage.
-    const driver = hosts.length > 0 ? csi?.driver : undefined;
-    const path = (local ?? hostPath)?.path ?? driver;
-    if (path === undefined) continue;
-    const name = claimRef ? `${claimRef.namespace}/${claimRef.name}` : metadata.name;
-    volumes.push({ name, path, hosts });
-  }
-  return volumes;
 }
 
 async function resolve(host: string): Promise<string[]> {
@@ -302,11 +265,4 @@ export function isMemberOf({ address, hostname }: TalosNode, member: EtcdMember)
 /** Returns the other members that could keep the cluster running. */
 export function healthyPeers(node: TalosNode, { members }: EtcdFacts): Member[] {
   return members.filter((one) => one.isHealthy && !one.isLearner && !isMemberOf(node, one));
-}
-
-/** Compares two host names, either of which may lack its domain. */
-export function isSameHost(a: string, b: string): boolean {
-  const first = a.toLowerCase();
-  const second = b.toLowerCase();
-  return isExpectedNode(first, second) || isExpectedNode(second, first);
 }

@@ -121,7 +121,7 @@ export function checkDifferences({ node, live, file: { path, config } }: Subject
 export function checkKubernetesVersion(subject: Subject): Finding[] {
   const { kubernetes, file: { path, config } } = subject;
   if (kubernetes instanceof Error) {
-    const what = "the Kubernetes version, the Node's labels and taints, and local volumes";
+    const what = "the Kubernetes version, and the Node's labels and taints";
     return [unchecked(`${what}: ${kubernetes.message}`)];
   }
   const fault = kubernetesVersionFault(kubernetes.version.replace(/^v/, ""));

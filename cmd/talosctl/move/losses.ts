@@ -8,7 +8,7 @@ import {
 } from "$lib/config/mod.ts";
 import { limitedList } from "$lib/text/mod.ts";
 import { staticIps } from "../nodes/machine_configs.ts";
-import { isSameHost } from "./facts.ts";
+import { isSameHost } from "../nodes/talos_nodes.ts";
 import {
   addressesOf,
   change,
@@ -65,8 +65,8 @@ export function checkNodeObject(subject: Subject): Finding[] {
   const node = ownNode(subject);
   if (!node) {
     return [unchecked(
-      "the kubelet's version, the Node's labels and taints, and local volumes: no Node has this " +
-        "node's host name or address",
+      "the kubelet's version, and the Node's labels and taints: no Node has this node's host " +
+        "name or address",
     )];
   }
   const ofKubelet = String(machine.kubelet?.extraArgs?.["node-labels"] ?? "").split(",");
@@ -92,19 +92,16 @@ function lostEntries(what: string, entries: readonly string[], field: string): F
   )];
 }
 
-export function checkLocalVolumes(subject: Subject): Finding[] {
-  const { kubernetes } = subject;
-  const metadata = ownNode(subject)?.metadata;
-  if (kubernetes instanceof Error || !metadata) return [];
-  const names = [metadata.name, metadata.labels?.["kubernetes.io/hostname"]];
-  const volumes = kubernetes.localVolumes
-    .filter(({ hosts }) => hosts.length === 0 || hosts.some((host) => names.includes(host)))
-    .map((volume) => `${volume.name} (${volume.path})`);
-  if (volumes.length === 0) return [];
-  return [change(
-    "the data in these local volumes will be erased if it is on the system disk: " +
-      limitedList(volumes, MAX_NAMED),
-  )];
+export function checkLocalVolumes({ lostVolumes, allowsDataLoss }: Subject): Finding[] {
+  if (lostVolumes instanceof Error) {
+    const what = `which volumes the reset would erase: ${lostVolumes.message}`;
+    if (allowsDataLoss) return [unchecked(what)];
+    return [obstacle(`cannot check ${what}; fix this, or add --allow-data-loss`)];
+  }
+  if (lostVolumes.length === 0) return [];
+  const loss = `these PersistentVolumeClaims will lose their data: ${lostVolumes.join(", ")}`;
+  if (allowsDataLoss) return [change(loss)];
+  return [obstacle(`${loss}; move the data and delete the claims, or add --allow-data-loss`)];
 }
 
 /** Talos' reset erases the disk that it runs from, and the disk that holds EPHEMERAL. */

@@ -58,7 +58,7 @@ function kubernetesOf(count: number, first: Partial<KubeNode> = {}, version = "v
     },
     ...index === 0 && first,
   }));
-  return { version, nodes, localVolumes: [] };
+  return { version, nodes, volumes: [] };
 }
 
 const NODE = {
@@ -87,6 +87,8 @@ function assess({ live = CONTROL_PLANE, file = live, ...facts }: Case = {}): Mov
     otherVirtualIps: [VIP],
     clientEndpoints: ["cp1", "cp2"],
     allowsDowntime: false,
+    lostVolumes: [],
+    allowsDataLoss: false,
     ...facts,
   });
 }
@@ -282,7 +284,7 @@ const READY: Readonly<Record<string, readonly [Case, "changes" | "unchecked", Re
   "a node that has no Node object": [
     { kubernetes: kubernetesOf(3, { metadata: { name: "other" }, status: {} } as KubeNode) },
     "unchecked",
-    /local volumes: no Node has/,
+    /taints: no Node has/,
   ],
   "a zone label that was set with kubectl": [
     {
@@ -324,35 +326,30 @@ Deno.test("supportedPart() returns nothing if a document cannot be merged", () =
   assert.equal(supportedPart(UNMERGEABLE), undefined);
 });
 
-Deno.test("assessMove() lists the labels, taints and local volumes that the file won't restore", () => {
+Deno.test("assessMove() lists the labels and taints that the file won't restore", () => {
   const labels = { "kubernetes.io/os": "linux", "inFile": "1", "disk": "ssd" };
   const taints = ["node.kubernetes.io/unschedulable", "gpu"]
     .map((key) => ({ key, effect: "NoSchedule" }));
-  const localVolumes = [
-    { name: "shop/db", path: "/var/db", hosts: ["cp1"] },
-    { name: "shop/elsewhere", path: "/var/db", hosts: ["cp2"] },
-  ];
   const node = { metadata: { name: "cp1", labels }, spec: { taints } } as KubeNode;
   const { changes } = assess({
     live: edited({ machine: { nodeLabels: { inFile: "1" } } }),
-    kubernetes: { ...kubernetesOf(3, node), localVolumes },
+    kubernetes: kubernetesOf(3, node),
   });
-  const lists = changes.slice(0, 3).map((text) => text.split(": ").at(-1));
-  assert.deepEqual(lists, ["shop/db (/var/db)", "disk=ssd", "gpu:NoSchedule"]);
+  const lists = changes.slice(0, 2).map((text) => text.split(": ").at(-1));
+  assert.deepEqual(lists, ["disk=ssd", "gpu:NoSchedule"]);
 });
 
 Deno.test("assessMove() tells Nodes apart that differ only in their domain", () => {
   const [own, other] = kubernetesOf(2).nodes;
   const nodes = [
     { ...other, metadata: { name: "cp1.west.example" } },
-    { ...own, metadata: { name: "cp1.east.example" } },
+    { ...own, metadata: { name: "cp1.east.example", labels: { rack: "east" } } },
   ];
-  const localVolumes = [{ name: "shop/db", path: "/var/db", hosts: ["cp1.east.example"] }];
   const { changes, obstacles } = assess({
     live: edited({ machine: { network: { hostname: "cp1.east.example" } } }),
-    kubernetes: { version: "v1.36.2", nodes, localVolumes },
+    kubernetes: { version: "v1.36.2", nodes, volumes: [] },
   });
-  assert.match(changes.join("\n"), /will be erased .*: shop\/db/);
+  assert.match(changes.join("\n"), /will be lost .*: rack=east/);
   assert.deepEqual(obstacles, []);
 });
 
@@ -374,11 +371,10 @@ Deno.test("assessMove() blocks a worker's file when the live configuration canno
   assert.match(obstacles.join("\n"), /different machine\.type/);
 });
 
-Deno.test("assessMove() finds local volumes by the Node's host name label", () => {
-  const metadata = { name: "cp1.example", labels: { "kubernetes.io/hostname": "cp1" } };
-  const localVolumes = [{ name: "shop/db", path: "/var/db", hosts: ["cp1"] }];
-  const kubernetes = { ...kubernetesOf(3, { metadata } as KubeNode), localVolumes };
-  assert.match(assess({ kubernetes }).changes.join("\n"), /will be erased .*: shop\/db/);
+Deno.test("assessMove() blocks when the volumes can't be checked, unless data loss is allowed", () => {
+  const lostVolumes = new Error("timeout");
+  assert.match(assess({ lostVolumes }).obstacles.join(), /timeout; .* --allow-data-loss/);
+  assert.equal(assess({ lostVolumes, allowsDataLoss: true }).verdict, "ready");
 });
 
 Deno.test("assessMove() accepts the node's address when a leftover Node also has it", () => {

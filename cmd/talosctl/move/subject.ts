@@ -1,7 +1,8 @@
 /** The input and output of the checks that precede a Talos node's reset. */
 import type { MachineConfig } from "$lib/config/mod.ts";
 import type { KubeNode } from "$lib/kube/mod.ts";
-import { type ClusterFacts, isSameHost, type TalosNode } from "./facts.ts";
+import { isSameHost } from "../nodes/talos_nodes.ts";
+import type { ClusterFacts, Fact, TalosNode } from "./facts.ts";
 
 export interface Subject extends ClusterFacts {
   readonly node: TalosNode;
@@ -11,6 +12,9 @@ export interface Subject extends ClusterFacts {
   readonly file: { readonly path: string; readonly text: string; readonly config: MachineConfig };
   /** Whether the user accepts that the Kubernetes API is down during the replacement. */
   readonly allowsDowntime: boolean;
+  /** The descriptions of the bound volumes that the reset destroys. */
+  readonly lostVolumes: Fact<readonly string[]>;
+  readonly allowsDataLoss: boolean;
 }
 
 export interface Finding {
@@ -32,7 +36,9 @@ export function unchecked(text: string): Finding {
 }
 
 /** Returns the node's Node object, if Kubernetes could be read and has one. */
-export function ownNode({ node, kubernetes }: Subject): KubeNode | undefined {
+export function ownNode(
+  { node, kubernetes }: Pick<Subject, "node" | "kubernetes">,
+): KubeNode | undefined {
   if (kubernetes instanceof Error) return undefined;
   const hasAddress = (one: KubeNode) => addressesOf(one).includes(node.address);
   // Talos reports its host name without the domain, so several Nodes can match.

@@ -94,6 +94,8 @@ async function sendUpgrade({ out }: Session, client: Client, order: UpgradeOrder
 export interface StopOrder extends Stop {
   /** Follows "the reset has started" in the message for each node. */
   readonly remark?: string;
+  /** Whether a reset fails without the node's confirmation. A whole-disk erase never gets one. */
+  readonly confirmsErase?: boolean;
   send(client: Client): Promise<Answer<unknown>[]>;
 }
 
@@ -128,6 +130,8 @@ export async function stopAndWait(
   await followNodes({ session, client, action, limit }, nodes, async (node, options) => {
     if (action !== "reset") return await followStop(order, node.before, node.look, options);
     const isErased = await followReset(order.end, node.before, node.newClient, options);
-    if (!isErased) options.say(ERASE_UNCONFIRMED);
+    if (isErased) return;
+    if (order.confirmsErase) throw new Error(`${ERASE_UNCONFIRMED}; check the machine's console`);
+    options.say(ERASE_UNCONFIRMED);
   });
 }

@@ -1,4 +1,5 @@
 /** Judges Talos nodes, which don't report problems, by what Kubernetes and etcd know about them. */
+import { isExpectedNode } from "$lib/access/mod.ts";
 import { isIP } from "node:net";
 import { create } from "@bufbuild/protobuf";
 import {
@@ -156,4 +157,11 @@ export async function listEtcdMembers(
       isHealthy: !unhealthy.includes(id),
     };
   });
+}
+
+/** Compares two host names, either of which may lack its domain. */
+export function isSameHost(a: string, b: string): boolean {
+  const first = a.toLowerCase();
+  const second = b.toLowerCase();
+  return isExpectedNode(first, second) || isExpectedNode(second, first);
 }

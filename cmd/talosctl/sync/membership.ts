@@ -18,6 +18,9 @@ import type { NodeWork } from "./nodes.ts";
 /** The limit is long, because the node may encrypt STATE first. */
 const FIRST_CONFIG_MS = 6 * 60_000;
 
+/** A removal wipes only these partitions, because overwriting the whole disk can take hours. */
+export const ERASED_LABELS = ["STATE", "EPHEMERAL"];
+
 /** Sends a machine in maintenance mode its first configuration. */
 export async function add({ nodes, node, note }: NodeWork): Promise<void> {
   const { name, entry, wanted, currentAddress } = node;
@@ -76,8 +79,7 @@ async function erase(work: NodeWork, { graceful }: { graceful: boolean }): Promi
   const { nodes, node: { name }, wait } = work;
   const client = () => nodes.client(name);
   const before = await readBootState(client);
-  // Wipe only these partitions, because overwriting the whole disk can take hours.
-  const systemPartitionsToWipe = ["STATE", "EPHEMERAL"].map((label) => ({ label, wipe: true }));
+  const systemPartitionsToWipe = ERASED_LABELS.map((label) => ({ label, wipe: true }));
   await nodes.changing(name)
     .unary(MachineService.method.reset, { graceful, systemPartitionsToWipe });
   nodes.absent.add(name);

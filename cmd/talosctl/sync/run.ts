@@ -19,6 +19,7 @@ import { Rollout, StopError } from "../rollout/rollout.ts";
 import { readStates } from "../rollout/state.ts";
 import type { Step as RolloutStep } from "../rollout/step.ts";
 import { finishTakeover } from "../rollout/takeover.ts";
+import { checkErasures } from "./erasures.ts";
 import type { ArgumentPlan } from "./kernel_argument_plan.ts";
 import { currentArgumentPlan } from "./kernel_arguments.ts";
 import { changesKubernetes, runKubernetesStep } from "./kubernetes.ts";
@@ -31,7 +32,11 @@ import { surveyWhenIdle } from "./rest.ts";
 import { rolloutStep } from "./steps.ts";
 import { survey } from "./survey.ts";
 
-export interface SyncOptions extends Pace, Overrides {
+interface PlanOverrides extends Overrides {
+  readonly allowDataLoss: boolean;
+}
+
+export interface SyncOptions extends Pace, PlanOverrides {
   readonly yes: boolean;
   readonly skipBackup: boolean;
   readonly maxParallel: number;
@@ -43,7 +48,7 @@ export async function checkedPlan(
   nodes: Nodes,
   facts: Facts,
   request: Request,
-  overrides: Overrides,
+  overrides: PlanOverrides,
 ): Promise<Plan> {
   const plan = makePlan(facts, request);
   const leaving = leavingNodes(facts.nodes, request);
@@ -58,6 +63,7 @@ export async function checkedPlan(
   const { warnings, refusals } = await preflight(texts, cluster, overrides);
   plan.notes.push(...warnings.map((line) => `warning: ${line}`));
   plan.refusals.push(...refusals);
+  await checkErasures(nodes, facts, plan, overrides.allowDataLoss);
   return plan;
 }
 
