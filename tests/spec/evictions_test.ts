@@ -1,4 +1,4 @@
-/** Tests how a rollout ends when its change has evicted pods. */
+/** Tests how a rollout ends when its change did something that an undo cannot reverse. */
 // @size ci
 // @isolated It changes the sleeps of systemClock.
 import assert from "node:assert/strict";
@@ -55,4 +55,21 @@ Deno.test("sync ends as Stopped when it undoes a taint that evicted pods", async
   assert.match(stderr, /^w1: the new taints evicted the pods of “Deployment shop\/web”$/m);
   assert.match(stderr, /^Stopped: the nodes are back on /m);
   assert.equal(w1.text, before);
+});
+
+Deno.test("sync names the irreversible field that a node keeps after a failed trial", async () => {
+  await using cluster = await startCluster();
+  const { w1 } = cluster;
+  const disks = [{ device: "/dev/sdb", partitions: [{ mountpoint: "/var/mnt/data" }] }];
+  const kept = await cluster.render("disks.yaml", JSON.stringify({ machine: { disks } }), [w1]);
+  await cluster.render("change.yaml", labelPatch("harmful"), [w1]);
+  // A simulated node has no disks, and would refuse the change.
+  w1.changes.check = () =>
+    Promise.resolve({ mode: "immediate", diff: "", effects: [], warnings: [], valueWarnings: [] });
+  w1.changes.apply = () => {
+    w1.reset(kept.get(w1)!);
+    return Promise.reject(new Error("the change was rolled back"));
+  };
+  const { stderr } = await cluster.run(["sync", "--yes"]);
+  assert.match(stderr, /^Stopped: .* the change to machine\.disks.* is irreversible/m);
 });
