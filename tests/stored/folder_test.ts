@@ -1,8 +1,10 @@
 /** Opens a saved cluster folder, and the talosconfig that was generated from it. */
 import assert from "node:assert/strict";
+import { join } from "node:path";
 import { parseAllDocuments } from "yaml";
 import { keyMatches, signerOf } from "$lib/pki/mod.ts";
 import { credentials, Talosconfig } from "$lib/talosconfig/mod.ts";
+import { updateGitignore } from "../../cmd/talosctl/folder/gitignore.ts";
 import { readClusterFile } from "../../cmd/talosctl/folder/mod.ts";
 import { serveIdentity } from "../../cmd/talosctl/serve/identity.ts";
 import { HOST, sampleCopy, sampleFolder, sampleText } from "./samples.ts";
@@ -27,6 +29,18 @@ Deno.test("render() returns the same configurations for a saved folder", async (
     const saved = await sampleText(`rendered/${node.host}.yaml`);
     assert.deepEqual(valuesOf(folder.render(node).text), valuesOf(saved));
   }
+});
+
+// The sample has another name, because it would hide the other samples from Git.
+Deno.test("updateGitignore() converts a saved .gitignore and keeps its rules", async () => {
+  await using copy = await sampleCopy("folder");
+  const path = join(copy.path, ".gitignore");
+  const saved = await sampleText("folder.gitignore");
+  await Deno.writeTextFile(path, saved);
+  assert.equal(await updateGitignore(await readClusterFile(HOST, copy.path)), path);
+  const rules = (await Deno.readTextFile(path)).split("\n");
+  const expected = ["/*", "!/topf.yaml", ...saved.match(/^[^#\n].*/gm) ?? []];
+  assert.deepEqual(expected.filter((rule) => !rules.includes(rule)), []);
 });
 
 Deno.test("serveIdentity() keeps the CA in a saved serve.key", async () => {
