@@ -19,17 +19,21 @@ async function follow(page: string, procedure: string): Promise<void> {
   const { user } = cluster;
   await Deno.copyFile(cluster.configFile(MASTER), join(user.home, "controlplane.yaml"));
   const { address } = cluster.node(MASTER);
-  let isConfigured = true;
+  const [program, env] = user.commandLine([]);
+  const run = async (line: string) => {
+    const script = line.replace("10.0.0.5", address).replace(/^talosctl/, '"$@"');
+    const options = { args: ["-c", script, "sh", ...program], cwd: user.home, env };
+    const { success, stderr } = await new Deno.Command("sh", options).output();
+    assert.ok(success, `${line}: ${new TextDecoder().decode(stderr)}`);
+  };
   for (const line of documentedCommands(page, procedure)) {
-    const words = line.replace(/ > \S+$/, "").replace("10.0.0.5", address).split(" ").slice(1);
-    // The guide tells the reader to wait for the node before and after it gets its configuration.
-    if (words.includes("--insecure")) {
-      await eventually(() => user.print(words));
-      isConfigured = false;
+    if (!line.includes("--insecure")) {
+      await run(line);
       continue;
     }
-    if (!isConfigured) await eventually(() => cluster.talosctl(MASTER, "version"));
-    await user.print(["-e", address, ...words]);
+    // The guide tells the reader to wait for the node before and after this command.
+    await eventually(() => run(line));
+    await eventually(() => cluster.talosctl(MASTER, "version"));
   }
   assert.deepEqual(await cluster.readMarker(), { uid, written: procedure });
   await user.print(["health"]);
