@@ -119,6 +119,7 @@ rootTest("a local VM keeps its pods from the host's ports, but not from the inte
     log() {},
     file: join(scratch.path, "rules"),
   }));
+  world.settings.start();
   await world.apply({});
   assert.deepEqual(await reached(pod, all), internet);
   assert.deepEqual(await reached(node, all), all);

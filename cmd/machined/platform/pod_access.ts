@@ -92,6 +92,7 @@ export function hostFilterSetting(
 ): Setting<string> {
   return {
     name: "hostFilter",
+    needsBoot: true,
     plan: () => ruleset(aliases.map((address) => ({ address })), "talos_host"),
     async apply(commands, previous, signal) {
       if (commands === previous) return;
