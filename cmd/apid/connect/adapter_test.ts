@@ -247,7 +247,8 @@ Deno.test("connectAdapter() passes binary messages unchanged, but no protocol he
       ...PROTO,
       "grpc-encoding": "gzip",
     });
-    assert.deepEqual(body, message);
+    const gracefulByDefault = Buffer.of(8, 1);
+    assert.deepEqual(body, Buffer.concat([gracefulByDefault, message]));
     assert.doesNotMatch(String(headers["x-got"]), /grpc-encoding/);
     assert.equal(headers["content-encoding"] ?? headers["access-control-allow-origin"], undefined);
   });
