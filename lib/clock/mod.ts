@@ -144,8 +144,8 @@ export function withTimeLimit<T>(
 
 /** When to repeat an attempt, and when to give up. */
 export interface Attempts {
-  /** Pause between two attempts. A function gets the number of failed attempts, from 1. */
-  readonly pauseMs: number | ((failures: number) => number);
+  /** Pause between two attempts. A function gets the number of failures, and the last error. */
+  readonly pauseMs: number | ((failures: number, error?: unknown) => number);
   /** No attempt follows one that ends later than this after the start. Default: no limit. */
   readonly limitMs?: number;
   /** Number of attempts. Unlike `limitMs`, it does not run out while the machine is paused. */
@@ -155,14 +155,14 @@ export interface Attempts {
 }
 
 /** Returns a function that pauses after a failed attempt, or returns undefined after the last. */
-function pauses(attempts: Attempts): () => Promise<void> | undefined {
+function pauses(attempts: Attempts): (error?: unknown) => Promise<void> | undefined {
   const { pauseMs, limitMs = Infinity, times = Infinity, signal, clock = systemClock } = attempts;
   const now = () => clock.monotonic?.() ?? performance.now();
   const deadline = now() + limitMs;
   let failures = 0;
-  return () => {
+  return (error) => {
     if (++failures >= times || now() >= deadline) return undefined;
-    return clock.sleep(typeof pauseMs === "number" ? pauseMs : pauseMs(failures), signal);
+    return clock.sleep(typeof pauseMs === "number" ? pauseMs : pauseMs(failures, error), signal);
   };
 }
 
@@ -186,7 +186,7 @@ export async function retry<T>(
       return await work();
     } catch (error) {
       signal?.throwIfAborted();
-      const pause = isRetriable(error) ? nextPause() : undefined;
+      const pause = isRetriable(error) ? nextPause(error) : undefined;
       if (!pause) throw error;
       onRetry?.(error);
       await pause;

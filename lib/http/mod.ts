@@ -16,6 +16,9 @@
 import { cancellableTimeout } from "$lib/clock/mod.ts";
 import { tlsKey } from "$lib/pki/mod.ts";
 import { formatDuration } from "$lib/text/mod.ts";
+import { isTransientStatus, retryAfterMs, retryRequest } from "./retry.ts";
+
+export { isTransientStatus, retryAfterMs, retryRequest };
 
 /** A server and the credentials for it. */
 export interface SecureTarget {
@@ -35,6 +38,8 @@ export interface CallOptions {
   readonly signal?: AbortSignal;
   /** Timeout for the complete response in milliseconds. Default: that of the client. */
   readonly timeoutMs?: number;
+  /** How often to send the request if the server responds with `Retry-After`. Default: 10. */
+  readonly attempts?: number;
 }
 
 const TIMEOUT_MS = 15_000;
@@ -99,9 +104,7 @@ export class SecureHttp implements Disposable {
     const used = this.#client;
     return await this.#asUnreachable(async () => {
       try {
-        const response = await this.#send(method, path, { ...options, signal: both });
-        if (response.ok) return await consume(response);
-        throw new HttpError(response.status, await readStart(response), `${method} ${path}`);
+        return await consume(await this.#request(method, path, { ...options, signal: both }));
       } catch (error) {
         if (late.aborted) this.#replace(used);
         throw error;
@@ -127,12 +130,9 @@ export class SecureHttp implements Disposable {
     try {
       timeout.set(timeoutMs);
       const response = await this.#asUnreachable(
-        () => this.#send(method, path, { ...options, signal: both }),
+        () => this.#request(method, path, { ...options, signal: both }),
         signal,
       );
-      if (!response.ok) {
-        throw new HttpError(response.status, await readStart(response), `${method} ${path}`);
-      }
       // The first line may take as long as any later one.
       timeout.set(idleMs);
       yield* linesOf(response, () => timeout.set(idleMs));
@@ -158,6 +158,31 @@ export class SecureHttp implements Disposable {
     if (this.#isDisposed || this.#client !== used) return;
     this.#client = this.#connect();
     used.close();
+  }
+
+  /**
+   * Returns a successful response. As in Kubernetes' own client, only `Retry-After` shows that a
+   * request had no effect and can be repeated.
+   */
+  #request(
+    method: string,
+    path: string,
+    options: CallOptions & { readonly signal: AbortSignal },
+  ): Promise<Response> {
+    const { attempts = 10, timeoutMs = this.timeoutMs, signal } = options;
+    const attempt = async () => {
+      const response = await this.#send(method, path, options);
+      if (response.ok) return response;
+      throw await HttpError.of(response, `${method} ${path}`);
+    };
+    return retryRequest(attempt, {
+      isTransient: (error) => isTransientError(error) && error.retryAfterMs !== undefined,
+      firstPauseMs: 0,
+      times: attempts,
+      // The last attempt needs time too, or the caller would see a timeout instead of the reason.
+      limitMs: timeoutMs / 2,
+      signal,
+    });
   }
 
   async #send(method: string, path: string, options: CallOptions): Promise<Response> {
@@ -191,9 +216,25 @@ export class SecureHttp implements Disposable {
 export class HttpError extends Error {
   override readonly name = "HttpError";
 
-  constructor(readonly status: number, readonly body: string, what: string) {
+  constructor(
+    readonly status: number,
+    readonly body: string,
+    what: string,
+    readonly retryAfterMs?: number,
+  ) {
     super(`Cannot ${what}: ${status} ${shorten(body)}`);
   }
+
+  /** @param what the request, such as `GET /version` */
+  static async of(response: Response, what: string): Promise<HttpError> {
+    const { status, headers } = response;
+    return new HttpError(status, await readStart(response), what, retryAfterMs(headers));
+  }
+}
+
+/** Whether an error is a response after which the same request may succeed. */
+export function isTransientError(error: unknown): error is HttpError {
+  return error instanceof HttpError && isTransientStatus(error.status);
 }
 
 /**

@@ -1,6 +1,7 @@
 /** Calls to the Kubernetes API. */
 import {
   type CallOptions,
+  HttpError,
   readStart,
   SecureHttp,
   type SecureTarget,
@@ -44,16 +45,29 @@ const PAGE_LIMITS = { maxBytes: 8 * 1024 * 1024, maxMemory: 4 * 1024 * 1024 } as
 /** The token for the next page contains the name of an object, and has to fit into a URL. */
 const MAX_TOKEN_LENGTH = 4_096;
 
-/** Yields the pages of a list, which `read` requests. */
+/**
+ * Yields the pages of a list, which `read` requests. If the list's version expires, the remaining
+ * pages have newer objects. They keep the first page's version, so that a watch misses no change.
+ */
 export async function* pages<L extends Pick<KubeList<unknown>, "metadata">>(
   read: (page: KubePage) => Promise<L>,
 ): AsyncGenerator<L, void> {
-  let rest = "";
-  do {
-    const page = await read({ limit: PAGE, ...(rest === "" ? {} : { continue: rest }) });
-    yield page;
-    rest = page.metadata.continue ?? "";
-  } while (rest !== "");
+  const readNext = (token: string) => read({ limit: PAGE, continue: token });
+  let page = await read({ limit: PAGE });
+  const { resourceVersion } = page.metadata;
+  yield page;
+  while (page.metadata.continue) {
+    page = await readNext(page.metadata.continue).catch((error) => readNext(renewedToken(error)));
+    yield { ...page, metadata: { ...page.metadata, resourceVersion } };
+  }
+}
+
+/** Returns the token that the API server offers for an expired one. @throws any other error */
+function renewedToken(error: unknown): string {
+  const response = hasReason(error, "Expired") ? (error as KubeError).cause : undefined;
+  const token = response instanceof HttpError && JSON.parse(response.body).metadata?.continue;
+  if (!token) throw error;
+  return token;
 }
 
 /** Yields the objects of a type. Only one page is in memory at a time. */
@@ -91,7 +105,8 @@ const JSON_TYPE = { "content-type": "application/json" };
 const TIMEOUT_MS = 30_000;
 
 /** Options of every call. Default timeout: 30 s. */
-export interface KubeCall extends Pick<CallOptions, "signal" | "timeoutMs">, ParseOptions {}
+export interface KubeCall
+  extends Pick<CallOptions, "signal" | "timeoutMs" | "attempts">, ParseOptions {}
 
 /** Options for listing objects. */
 export type ListCall<T> = KubeCall & Pick<ListOptions<T>, "onObject">;

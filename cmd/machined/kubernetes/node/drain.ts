@@ -282,7 +282,10 @@ export function movablePods(pods: readonly KubeObject[]): KubeObject[] {
   return pods.filter((pod) => isEvictable(pod) && priorityOf(pod) <= highest);
 }
 
-/** Evicts a pod with its own grace period. Returns why the API server refuses that. */
+/**
+ * Evicts a pod with its own grace period. Returns why the API server refuses that, without waiting
+ * for its `Retry-After`, which would hold up the other pods.
+ */
 async function evict(
   kube: Pods,
   { metadata: { name, namespace = "default" } }: KubeObject,
@@ -294,7 +297,7 @@ async function evict(
       kind: "Eviction",
       metadata: { name, namespace },
       ...(dryRun ? { deleteOptions: { dryRun: ["All"] } } : {}),
-    }, { signal });
+    }, { signal, attempts: 1 });
   } catch (error) {
     // A webhook can hang for this pod alone.
     if (error instanceof UnreachableError && error.isTimeout) {
