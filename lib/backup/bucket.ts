@@ -2,9 +2,15 @@
 import { Buffer } from "node:buffer";
 import { createHash } from "node:crypto";
 import { AwsV4Signer } from "aws4fetch";
-import { retry, unlessAborted } from "$lib/clock/mod.ts";
+import { unlessAborted } from "$lib/clock/mod.ts";
 import type { BackupConfig } from "$lib/config/mod.ts";
-import { readBounded, reasonOf } from "$lib/http/mod.ts";
+import {
+  isTransientStatus,
+  readBounded,
+  reasonOf,
+  retryAfterMs,
+  retryRequest,
+} from "$lib/http/mod.ts";
 import { printable } from "$lib/text/mod.ts";
 
 export type BucketAccess = BackupConfig["s3"] & { readonly sessionToken?: string | undefined };
@@ -16,6 +22,16 @@ export class BucketError extends Error {
     super(`${detail}; ${remedy}`);
   }
 }
+
+/** A response after which the same request may succeed. */
+class TransientError extends BucketError {
+  constructor(detail: string, status: number, readonly retryAfterMs: number | undefined) {
+    super(detail, "try again later, and check the S3 server's load and connection", status);
+  }
+}
+
+/** The error codes that S3 documents as transient. They can come with status 200 or 400. */
+const TRANSIENT_CODES = ["RequestTimeout", "InternalError", "ServiceUnavailable", "SlowDown"];
 
 /** The remedy for each error code of S3. */
 const REMEDIES: Readonly<Record<string, string>> = {
@@ -72,7 +88,7 @@ export class Bucket implements Disposable {
     const query: Record<string, string> = { "list-type": "2", prefix: this.#prefix + folder };
     do {
       const page = await (await this.#request("GET", "", query)).text();
-      if (!page.includes("<ListBucketResult")) throw this.#refusal("list", page, 200);
+      if (!page.includes("<ListBucketResult")) throw this.#refusal("list", page);
       for (const item of page.split("<Contents>").slice(1)) {
         yield { key: tag(item, "Key").slice(this.#prefix.length), size: Number(tag(item, "Size")) };
       }
@@ -112,8 +128,7 @@ export class Bucket implements Disposable {
     };
     const post = async (query: Query, text: string, expected: string) => {
       const answer = await (await this.#request("POST", key, query, Buffer.from(text))).text();
-      // Check the body, because completing an upload can fail after the server has sent status 200.
-      if (!answer.includes(`<${expected}`)) throw this.#refusal("write to", answer, 200);
+      if (!answer.includes(`<${expected}`)) throw this.#refusal("write to", answer);
       return answer;
     };
     const putPart = async () => {
@@ -175,7 +190,7 @@ export class Bucket implements Disposable {
         ? { "content-md5": createHash("md5").update(body).digest("base64") }
         : {},
     }).sign();
-    return await retry(async () => {
+    return await retryRequest(async () => {
       const late = new AbortController();
       const timer = setTimeout(
         () => late.abort(new Error("timed out")),
@@ -192,23 +207,30 @@ export class Bucket implements Disposable {
           : "check the endpoint, and that the S3 server is running and reachable";
         throw new BucketError(`Cannot ${verb} ${this}: ${reason}`, remedy);
       }).finally(() => clearTimeout(timer));
-      if (response.ok) return response;
-      throw this.#refusal(verb, await readBounded(response), response.status);
+      // Completing an upload can fail after the server has sent status 200.
+      if (response.ok && method !== "POST") return response;
+      const answer = await readBounded(response);
+      if (response.ok && !answer.includes("<Error>")) return new Response(answer);
+      throw this.#refusal(verb, answer, response);
     }, {
-      isRetriable: (error) => error instanceof BucketError && error.status >= 500,
-      pauseMs: 1_000,
+      isTransient: (error) => error instanceof TransientError,
+      firstPauseMs: 1_000,
       times: 3,
       signal: this.signal,
     });
   }
 
-  #refusal(verb: string, answer: string, status: number): BucketError {
+  #refusal(verb: string, answer: string, { status, headers } = new Response()): BucketError {
     const code = tag(answer, "Code");
     const reason = code
       ? printable(`${code}: ${tag(answer, "Message")}`).replace(/\.$/, "").slice(0, 300)
       : `the server did not return a valid S3 response (HTTP status ${status})`;
+    const detail = `Cannot ${verb} ${this}: ${reason}`;
+    if (isTransientStatus(status) || TRANSIENT_CODES.includes(code)) {
+      return new TransientError(detail, status, retryAfterMs(headers));
+    }
     const remedy = Object.hasOwn(REMEDIES, code) ? REMEDIES[code]! : CHECK_SERVER;
-    return new BucketError(`Cannot ${verb} ${this}: ${reason}`, remedy, status);
+    return new BucketError(detail, remedy, status);
   }
 }
 
