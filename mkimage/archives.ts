@@ -2,10 +2,10 @@
 import { readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { type Arch, HOST_ARCH } from "$lib/arch/mod.ts";
-import { retry } from "$lib/clock/mod.ts";
 import { concatBytes } from "$lib/codec/bytes.ts";
 import { exclusively } from "$lib/files/host_cache.ts";
 import { writeAtomically } from "$lib/files/mod.ts";
+import { isTransientStatus, retryAfterMs, retryRequest } from "$lib/http/mod.ts";
 import { messageOf } from "$lib/text/mod.ts";
 import { hashFile } from "./files.ts";
 import {
@@ -227,18 +227,17 @@ const ATTEMPTS = 3;
 export interface DownloadTimes {
   /** Maximum time without data from the server. */
   readonly silenceMs: number;
-  /** Time between attempts. */
+  /** The pause after the first failure, unless the server names one. */
   readonly retryMs: number;
 }
 
 /** An error that another attempt cannot solve. */
 export class PermanentError extends Error {}
 
-/**
- * Returns the error for an HTTP status. Only server errors and 429 (too many requests) are retried.
- */
-export function statusError(status: number, text: string): Error {
-  return status < 500 && status !== 429 ? new PermanentError(text) : new Error(text);
+/** Returns the error for a failed response. It tells `withRetries()` whether and when to retry. */
+export function statusError({ status, headers }: Response, text: string): Error {
+  if (!isTransientStatus(status)) return new PermanentError(text);
+  return Object.assign(new Error(text), { retryAfterMs: retryAfterMs(headers) });
 }
 
 /**
@@ -266,8 +265,9 @@ export async function withRetries<T>(
       clearTimeout(timer);
     }
   };
-  const isRetriable = (error: unknown) => !(error instanceof PermanentError);
-  return await retry(watchedAttempt, { times: ATTEMPTS, pauseMs: retryMs, isRetriable });
+  const isTransient = (error: unknown) => !(error instanceof PermanentError);
+  const policy = { times: ATTEMPTS, firstPauseMs: retryMs, isTransient };
+  return await retryRequest(watchedAttempt, policy);
 }
 
 /**
@@ -314,7 +314,7 @@ async function download(
     }
     if (answer.ok) return concatBytes(parts);
     if (answer.status === 404) return undefined;
-    throw statusError(answer.status, `HTTP status ${answer.status}`);
+    throw statusError(answer, `HTTP status ${answer.status}`);
   };
   // The URL at the start of the message names the server.
   return await withRetries("the server", attempt, times).catch((cause) => {

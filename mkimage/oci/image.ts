@@ -16,6 +16,9 @@ export const MEDIA = {
   zstdLayer: "application/vnd.oci.image.layer.v1.tar+zstd",
 } as const;
 
+/** The media types of a list with one image for each architecture. */
+export const INDEXES: readonly string[] = [MEDIA.index, MEDIA.dockerIndex];
+
 /** An OCI descriptor: a reference to content. */
 export interface Descriptor {
   readonly mediaType: string;

@@ -1,4 +1,5 @@
-import { type Descriptor, MEDIA, type OciLayout, splitImageName } from "../oci/image.ts";
+import { HttpError, isTransientError, isTransientStatus, retryRequest } from "$lib/http/mod.ts";
+import { type Descriptor, INDEXES, MEDIA, type OciLayout, splitImageName } from "../oci/image.ts";
 import type { BuiltImage } from "../oci/build.ts";
 import { authorize, type Credentials, findCredentials } from "./login.ts";
 
@@ -83,11 +84,11 @@ export class RegistryClient implements Disposable {
 
   /** Returns whether a tag is that of an index, which has images for several architectures. */
   async hasIndex(repository: string, tag: string): Promise<boolean> {
-    return (await this.#lookUp(repository, tag))?.get("content-type") === MEDIA.index;
+    return INDEXES.includes((await this.#lookUp(repository, tag))?.get("content-type") ?? "");
   }
 
   async #lookUp(repository: string, tag: string): Promise<Headers | undefined> {
-    const headers = { accept: [MEDIA.manifest, MEDIA.dockerManifest, MEDIA.index].join(", ") };
+    const headers = { accept: [MEDIA.manifest, MEDIA.dockerManifest, ...INDEXES].join(", ") };
     const answer = await this.#request("HEAD", repository, `manifests/${tag}`, { headers });
     await answer.body?.cancel();
     if (answer.status === 404) return undefined;
@@ -138,12 +139,27 @@ export class RegistryClient implements Disposable {
     return new URL(start.headers.get("location") ?? "", start.url);
   }
 
-  /** Logs in and repeats the request if the registry asks for it, as when a token has expired. */
-  async #request(
+  /** @throws {HttpError} if the registry or its token server stays busy */
+  #request(
     method: string,
     repository: string,
     target: string | URL,
     options: RequestOptions = {},
+  ): Promise<Response> {
+    const attempt = async () => {
+      const answer = await this.#send(method, repository, target, options);
+      if (!isTransientStatus(answer.status)) return answer;
+      throw await HttpError.of(answer, `access ${repository} at ${this.endpoint}`);
+    };
+    return retryRequest(attempt, { isTransient: isTransientError, firstPauseMs: 1_000, times: 4 });
+  }
+
+  /** Logs in and repeats the request if the registry asks for it, as when a token has expired. */
+  async #send(
+    method: string,
+    repository: string,
+    target: string | URL,
+    options: RequestOptions,
   ): Promise<Response> {
     const url = new URL(target, `${this.endpoint}/v2/${repository}/`);
     // Uploads and redirects can lead to other hosts, which must not get the credentials.

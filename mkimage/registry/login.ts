@@ -1,6 +1,7 @@
 /** Credentials for registries, and the answers to their challenges (Basic and Bearer). */
 import { homedir } from "node:os";
 import { join } from "node:path";
+import { HttpError, isTransientStatus } from "$lib/http/mod.ts";
 import { base64 } from "$lib/text/mod.ts";
 
 export interface Credentials {
@@ -87,6 +88,7 @@ async function askHelper(
  * these credentials do not get one.
  *
  * @param scope the rights to ask a token service for, besides those in the challenge
+ * @throws {HttpError} if the token server is busy or failing
  */
 export async function authorize(
   { headers, url: registry }: Response,
@@ -108,6 +110,7 @@ export async function authorize(
     url.searchParams.append("scope", one);
   }
   const answer = await fetch(url, { ...options, headers: basic ? { authorization: basic } : {} });
+  if (isTransientStatus(answer.status)) throw await HttpError.of(answer, `log in at ${url.origin}`);
   const { token, access_token } = await answer.json().catch(() => ({})) ?? {};
   return token || access_token ? `Bearer ${token || access_token}` : undefined;
 }

@@ -12,6 +12,7 @@ import type { BuiltImage } from "../oci/build.ts";
 import {
   type Descriptor,
   type ImageManifest,
+  INDEXES,
   MEDIA,
   OciLayout,
   splitImageName,
@@ -34,7 +35,6 @@ const REPORT_MS = 30_000;
 /** Part of the error for a full disk (ENOSPC). */
 const NO_SPACE = "os error 28";
 
-const INDEXES: readonly string[] = [MEDIA.index, MEDIA.dockerIndex];
 const MANIFESTS = [...INDEXES, MEDIA.manifest, MEDIA.dockerManifest].join(", ");
 
 /**
@@ -367,6 +367,6 @@ class PublicRegistry {
     if (answer.ok) return answer;
     await answer.body?.cancel();
     const text = `${this.base}/${path}: status ${answer.status}`;
-    throw statusError(answer.status, text);
+    throw statusError(answer, text);
   }
 }

@@ -151,16 +151,18 @@ Deno.test("pullImages() waits for a registry whose first response takes six seco
   assert.match(faults.get("a.io/one:v1")!, /\/one\/manifests\/v1: status 404$/);
 });
 
-Deno.test("pullImages() waits and retries when a registry responds with status 429", async () => {
-  await using scratch = await tempDir();
-  await using registry = publicRegistry({ "a.io/one:v1": "content" });
-  registry.busy.push("/v2/one/manifests/v1");
-  const mirrors = { "a.io": [registry.url] };
-  const options = { mirrors, cache: scratch.path, say: () => {}, retryMs: 20 };
-  const start = performance.now();
-  assert.equal((await pullImages(["a.io/one:v1"], options)).images.size, 1);
-  assert.ok(performance.now() - start >= 20);
-});
+for (const path of ["/v2/one/manifests/v1", "/token"]) {
+  Deno.test(`pullImages() honors Retry-After when ${path} responds with status 429`, async () => {
+    await using scratch = await tempDir();
+    await using registry = publicRegistry({ "a.io/one:v1": "content" });
+    registry.busy.push(path);
+    const mirrors = { "a.io": [registry.url] };
+    const options = { mirrors, cache: scratch.path, say: () => {}, retryMs: 0 };
+    const start = performance.now();
+    assert.equal((await pullImages(["a.io/one:v1"], options)).images.size, 1);
+    assert.ok(performance.now() - start >= 990);
+  });
+}
 
 Deno.test("pullImages() reports the URL and content type when it gets HTML instead of a manifest", async () => {
   await using scratch = await tempDir();

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { tempDir } from "$lib/files/mod.ts";
-import { ociImage, OciLayout } from "../oci/image.ts";
+import { MEDIA, ociImage, OciLayout } from "../oci/image.ts";
 import {
   applyPatch,
   createSecrets,
@@ -13,6 +13,7 @@ import {
   parsePatch,
   validateConfig,
 } from "$lib/config/mod.ts";
+import { publicRegistry } from "./testing.ts";
 import { fillRegistry, hostsOf, RegistryClient } from "./client.ts";
 import { asHostSees, localRegistry, registryPatch, stopRegistry, storeImages } from "./server.ts";
 
@@ -98,6 +99,22 @@ for (const place of ["a relative URL", "its own host", "another host"] as const)
     assert.deepEqual(uploads, [want, want]);
   });
 }
+
+Deno.test("RegistryClient retries when the registry and its token server are busy", async () => {
+  await using registry = publicRegistry({ "a.io/one:v1": "content" });
+  registry.busy.push("/token", "/v2/one/manifests/v1");
+  using client = new RegistryClient(registry.url);
+  assert.equal(await client.hasIndex("one", "v1"), true);
+});
+
+Deno.test("fillRegistry() doesn't replace a Docker manifest list with one architecture", async () => {
+  await using scratch = await tempDir();
+  await using registry = publicRegistry({});
+  registry.parts.set("/v2/one/manifests/v1", { type: MEDIA.dockerIndex, bytes: new Uint8Array() });
+  using client = new RegistryClient(registry.url);
+  const image = await builtImage(scratch.path, "a.io/one:v1", "x");
+  await assert.rejects(fillRegistry(client, [image], () => {}), /multi-architecture image/);
+});
 
 Deno.test("RegistryClient ignores HTTP_PROXY for a loopback address", async () => {
   const names = ["HTTP_PROXY", "NO_PROXY", "no_proxy"];

@@ -52,20 +52,23 @@ export function publicRegistry(
     const { repository, tag } = splitImageName(name);
     put(repository, tag, text);
   }
+  const busyResponse = (path: string) => {
+    if (!busy.includes(path)) return undefined;
+    busy.splice(busy.indexOf(path), 1);
+    return new Response(null, { status: 429, headers: { "retry-after": "1" } });
+  };
   const server = Deno.serve(
     { hostname: "127.0.0.1", port: 0, onListen: () => {} },
     async (request) => {
       const { origin, pathname } = new URL(request.url);
       requests.push(pathname);
-      if (pathname === "/token") return Response.json({ token: TOKEN });
+      if (pathname === "/token") return busyResponse(pathname) ?? Response.json({ token: TOKEN });
       if (request.headers.get("authorization") !== `Bearer ${TOKEN}`) {
         const challenge = `Bearer realm="${origin}/token",service="test"`;
         return new Response(null, { status: 401, headers: { "www-authenticate": challenge } });
       }
-      if (busy.includes(pathname)) {
-        busy.splice(busy.indexOf(pathname), 1);
-        return new Response(null, { status: 429 });
-      }
+      const refusal = busyResponse(pathname);
+      if (refusal) return refusal;
       if (pathname.includes("/blobs/")) await registry.beforeBlobs;
       const part = parts.get(pathname);
       if (!part) return new Response(null, { status: 404 });
