@@ -72,7 +72,7 @@ type Pods = Pick<KubeClient, "list" | "create">;
 
 /**
  * Evicts the pods of a node, and waits for each as long as its grace period. Pods that cannot move
- * stay, but their disruption budgets must allow that they stop.
+ * stay, but unless they belong to a DaemonSet, their disruption budgets must allow that they stop.
  *
  * @throws {DrainError} with the pods whose eviction is refused, and their budgets
  * @throws {Error} if the API server does not respond, or when `signal` is aborted
@@ -156,7 +156,7 @@ class Rounds {
     let isMoving = leaving.length > 0;
     for (const pod of present) {
       const dryRun = !movable.has(pod) || priorityOf(pod) > turn;
-      if (dryRun && this.#allowed.has(idOf(pod))) continue;
+      if (dryRun && (isOfDaemonSet(pod) || this.#allowed.has(idOf(pod)))) continue;
       const refusal = await evict(this.kube, pod, { dryRun, signal });
       if (refusal !== undefined && TOO_LARGE.test(refusal)) {
         this.#unchangeable.add(idOf(pod));
@@ -250,6 +250,11 @@ function reduced(pod: Pod): KubeObject | undefined {
     spec: { priority: spec?.priority, volumes: volume ? [volume] : [] },
   };
   return hasEnded(pod) || !isActive(object) ? undefined : object;
+}
+
+/** Kubernetes never allows a disruption of such a pod under a budget with `maxUnavailable`. */
+function isOfDaemonSet({ metadata }: KubeObject): boolean {
+  return metadata.ownerReferences?.some(({ kind }) => kind === "DaemonSet") ?? false;
 }
 
 function isServed(volume: object): boolean {

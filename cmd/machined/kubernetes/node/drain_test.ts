@@ -112,7 +112,7 @@ Deno.test("drain() evicts a pod with a higher priority when the others are gone"
   ]);
 });
 
-for (const owner of ["StatefulSet", "DaemonSet", undefined]) {
+for (const owner of ["StatefulSet", undefined]) {
   Deno.test(`drain() fails if a budget protects a pod of ${owner ?? "no controller"}`, async () => {
     const { steps, run } = fakeNode([pod("a", owner)], { a: Infinity });
     const onAllowed = () => assert.fail("allowed");
@@ -122,6 +122,13 @@ for (const owner of ["StatefulSet", "DaemonSet", undefined]) {
     assert.deepEqual(steps, []);
   });
 }
+
+Deno.test("drain() ignores a budget that protects a pod of a DaemonSet", async () => {
+  const pods = [pod("agent", "DaemonSet"), pod("web", "ReplicaSet")];
+  const { steps, run } = fakeNode(pods, { agent: Infinity });
+  await run({ toleranceMs: 20 });
+  assert.deepEqual(steps, ["evict web", "web is gone"]);
+});
 
 Deno.test("drain() only checks the budgets if the kubelet does not run", async () => {
   const { steps, run } = fakeNode([pod("a", "ReplicaSet")], { a: 1 });
