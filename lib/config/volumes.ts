@@ -70,8 +70,8 @@ export function hasDiskSelector(install: Pick<Install, "diskSelector"> | undefin
 type Install = NonNullable<MachineSection["install"]>;
 
 /**
- * Block devices that are not disks of the machine: virtual devices, removable drives, and network
- * volumes of pods (rbd, nbd). A read from a network volume hangs while its server is down, and
- * would block upgrades.
+ * Block devices that are not disks of the machine: virtual devices, removable drives, the hidden
+ * paths of a multipath NVMe disk, and network volumes of pods (rbd, nbd). A read from a network
+ * volume hangs while its server is down, and would block upgrades.
  */
-export const NO_DISK = /^(loop|dm-|ram|zram|sr|fd|md|rbd|nbd)/;
+export const NO_DISK = /^(loop|dm-|ram|zram|sr|fd|md|rbd|nbd|nvme\d+c\d)/;

@@ -11,6 +11,11 @@ Deno.test("NO_DISK matches the block devices of pod volumes, which hang while th
   );
 });
 
+Deno.test("NO_DISK matches the hidden paths of an NVMe disk, which have no device file", () => {
+  const names = ["nvme0c0n1", "nvme10c12n3", "nvme0n1", "nvme10n3p1"];
+  assert.deepEqual(names.filter((name) => !NO_DISK.test(name)), ["nvme0n1", "nvme10n3p1"]);
+});
+
 Deno.test("readDisk() does not read a disk again while an earlier read hangs", async () => {
   let reads = 0;
   const answer = Promise.withResolvers<string>();
