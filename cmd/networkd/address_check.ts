@@ -25,6 +25,8 @@ export interface AddressCheckDeps {
    * on any link for all its addresses.
    */
   readonly ownMacs?: readonly string[];
+  /** Whether this machine already uses the address. Another host's probe is then no conflict. */
+  readonly isInUse?: boolean;
   /** Called once, with the hardware address of the other host. */
   readonly onConflict: (mac: string) => void;
 }
@@ -64,9 +66,11 @@ export class AddressCheck implements Disposable {
 
   /** Returns the hardware address of another host that uses the address, or undefined. */
   #conflictIn(bytes: Uint8Array): string | undefined {
-    const { mac, address, ownMacs = [] } = this.deps;
+    const { mac, address, ownMacs = [], isInUse } = this.deps;
     try {
       const packet = decodeArp(bytes);
+      // Switches send such probes to track which addresses are behind a port.
+      if (isInUse && packet.senderIp !== address) return undefined;
       return isArpConflict(packet, mac, address) && !ownMacs.includes(packet.senderMac)
         ? packet.senderMac
         : undefined;
@@ -156,6 +160,7 @@ export class StaticAddressChecks {
         address,
         repeatMs: REPEAT_MS,
         ownMacs,
+        isInUse: true,
         onConflict: (mac) => this.#report(key, conflict = conflictProblem(link.name, address, mac)),
       });
       const end = () => {

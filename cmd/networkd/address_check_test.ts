@@ -14,7 +14,7 @@ const OTHER_MAC = "52:54:00:00:00:99";
  * Returns what is reported if the hosts with these hardware addresses respond to probes, in this
  * order.
  */
-async function conflictsWith(macs: readonly string[], entry: object) {
+async function conflictsWith(macs: readonly string[], entry: object, packet: object = {}) {
   const log: string[] = [];
   const probed: string[] = [];
   const answered = Promise.withResolvers<void>();
@@ -28,7 +28,8 @@ async function conflictsWith(macs: readonly string[], entry: object) {
           const probe = decodeArp(bytes);
           probed.push(probe.targetIp);
           for (const senderMac of macs) {
-            responses.push({ ...probe, operation: "reply", senderMac, senderIp: probe.targetIp });
+            const reply = { operation: "reply", senderMac, senderIp: probe.targetIp } as const;
+            responses.push({ ...probe, ...reply, ...packet });
           }
         },
         async receive(signal) {
@@ -65,6 +66,12 @@ Deno.test("StaticAddressChecks reports once that another host uses a static addr
   assert.deepEqual(await conflictsWith([], eth0), { log: [], probed: ["10.0.0.2"] });
   const leased = { interface: "eth0", dhcp: true };
   assert.deepEqual(await conflictsWith([OTHER_MAC], leased), { log: [], probed: [] });
+});
+
+Deno.test("StaticAddressChecks ignores a switch that probes an address in use", async () => {
+  const eth0 = { interface: "eth0", addresses: ["10.0.0.2/24"] };
+  const probe = { operation: "request", senderIp: "0.0.0.0" };
+  assert.deepEqual((await conflictsWith([OTHER_MAC], eth0, probe)).log, []);
 });
 
 Deno.test("StaticAddressChecks probes an address again after it was removed and added back", () => {
