@@ -176,6 +176,15 @@ const CASES: Readonly<Record<string, Case>> = {
     },
     wanted: /^warning: cannot tell whether the pods fit into the kubelet's new limits/,
   },
+  "an eviction threshold that is already crossed": {
+    next: withValues({
+      "/machine/kubelet/extraConfig": {
+        evictionSoft: { "pid.available": "100000000" },
+        evictionSoftGracePeriod: { "pid.available": "1m" },
+      },
+    }),
+    wanted: /^refused: .* pid\.available<100000000 is already crossed/,
+  },
 };
 
 /** Returns the warnings and the refusal with which a node responds. */
