@@ -92,6 +92,10 @@ bootTest(
     assert.match(mounts, /^\/dev\/vda4 \/var xfs rw,/m);
     const status = await user.print(["get", "upgradestatus"]);
     assert.match(status, new RegExp(`${tag} +A +permanent`));
+    // The upgrade applies this value. A later patch would also apply the staged change below.
+    const path = `/machine/install/extraKernelArgs/${EMULATED_ARGUMENTS.length}`;
+    const patch = JSON.stringify([{ op: "replace", path, value: "test.value=2" }]);
+    await user.print(["patch", "mc", "--patch", patch]);
     await stopWritingVarData(user);
   },
   { unless, startsMachine: true },
@@ -116,9 +120,6 @@ bootTest(
   async () => {
     const { node, user, images } = machine;
     images[NEXT_TAG] = await installerOf(await nextImage(), join(directory, "next"));
-    const path = `/machine/install/extraKernelArgs/${EMULATED_ARGUMENTS.length}`;
-    const patch = JSON.stringify([{ op: "replace", path, value: "test.value=2" }]);
-    await user.print(["patch", "mc", "--patch", patch]);
     const from = await consoleBytes();
     const table = await user.print([
       "upgrade",
