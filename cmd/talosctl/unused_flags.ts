@@ -104,7 +104,7 @@ const UNUSED: readonly Row[] = [
 /**
  * Returns a warning for each given flag that has no effect.
  *
- * @param command its names after that of the program, such as `gen config`
+ * @param command the command's name without the program's, such as `gen config`
  */
 export function unusedFlags(command: string, { flags, given }: Parsed): string[] {
   return [...given].flatMap((name) => {

@@ -38,7 +38,7 @@ export function backupName(
 
 /** Returns the kind of backup that a name stands for. Only a signature proves it. */
 export function kindOf(name: string): BackupKind {
-  // Older releases give this label to every backup that isn't scheduled, whoever asked for it.
+  // Older releases give this label to every backup that isn't scheduled, including those of sync.
   if (/^\w+\/[^/]+-now-[0-9a-f]{8}-[\dT:-]{19}Z$/.test(name)) return "requested";
   return KINDS.find((kind) => name.includes(`/${kind}/`)) ?? "scheduled";
 }

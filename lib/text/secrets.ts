@@ -64,7 +64,7 @@ const FORMS: readonly Form[] = [
   ),
   // Any query can hold a token or a signature.
   form(String.raw`://(?:(?!://)[^\s"“”?]){0,8192}(\?[^\s"“”]*[^\s"“”':;,.)])`, "?"),
-  // Whoever knows the path of this URL can download the configuration.
+  // Any client that knows the path of this URL can download the configuration.
   form(String.raw`(?:talos\.config|;s|;seedfrom)="?\w+://[^\s/]*/([^\s"“”;]+)`),
   // A long random word in a URL's path, as in Rancher's import links.
   form(

@@ -2,7 +2,7 @@
  * Nodes that one test file boots and others resume: a copy of a saved node runs within seconds.
  *
  * They are saved in `dist/saved` under a hash of the image's manifest, QEMU's version and the
- * caller's options. `tests/runner/run.ts` removes them at the end. A copy has the address, certificates
+ * caller's options. The test runner removes them at the end. A copy has the address, certificates
  * and host ports of the original, so only one can run at a time.
  */
 import { join } from "node:path";

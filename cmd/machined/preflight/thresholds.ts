@@ -66,7 +66,7 @@ async function describeCrossing(
 ): Promise<string | undefined> {
   const { signal, value, isSoft } = threshold;
   const addedReserve = signal === POD_MEMORY ? after.reservedMemory - before.reservedMemory : 0;
-  // A soft threshold has a grace period, so it is no precedent for a hard one.
+  // A soft threshold has a grace period, so it can't justify a hard one.
   const earlier = before.thresholds
     .filter((one) => one.signal === signal && (isSoft || !one.isSoft));
   if (addedReserve === 0 && earlier.some((one) => one.value === value)) return undefined;

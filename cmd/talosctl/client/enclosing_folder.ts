@@ -4,7 +4,7 @@ import type { Context } from "$lib/talosconfig/mod.ts";
 
 export const CLUSTER_FILE = "topf.yaml";
 
-/** What a folder reveals about its cluster without being decrypted. */
+/** The facts about a folder's cluster that can be read without decrypting it. */
 export interface FolderIdentity {
   /** The Talos API's CA as base64-encoded PEM. Undefined if it is encrypted or missing. */
   readonly ca: string | undefined;

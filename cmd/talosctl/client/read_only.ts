@@ -13,7 +13,7 @@ const READ_ONLY: ReadonlySet<string> = new Set([
   ...["etcd alarm list", "etcd members", "etcd snapshot", "etcd status"],
 ]);
 
-/** @param command its names after that of the program, such as `etcd members` */
+/** @param command the command's name without the program's, such as `etcd members` */
 export function isReadOnly(command: string, { flags, args }: Parsed): boolean {
   switch (command) {
     case "convert-k8s":

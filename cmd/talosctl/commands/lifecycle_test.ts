@@ -91,7 +91,7 @@ Deno.test("talosctl upgrade --wait reports why a machine without releases cannot
   assert.match(errors, new RegExp(`^1 .*${reason}\\n$`, "s"));
 });
 
-Deno.test("talosctl upgrade --force follows the repair of a machine that was started from a USB stick", async () => {
+Deno.test("talosctl upgrade --force follows the repair of a machine that was started from a USB drive", async () => {
   const pki = await testPki();
   let isRepaired = false;
   await using node = await TestNode.start(pki, (router) => {

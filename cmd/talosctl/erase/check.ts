@@ -30,7 +30,7 @@ export interface EraseRequest {
 export interface EraseVerdict {
   /** If set, nothing may be erased. */
   readonly refusal?: string;
-  /** What the user's flags have overridden. */
+  /** The refusals that the user's flags have overridden. */
   readonly warnings: readonly string[];
 }
 

@@ -11,7 +11,7 @@ export interface Erasure {
   readonly devices?: readonly string[];
 }
 
-/** A disk or partition. The field names are those of the DiscoveredVolume resource. */
+/** A disk or partition. The fields are named as in the DiscoveredVolume resource. */
 export interface Device {
   readonly dev_path: string;
   readonly parent_dev_path?: string;
