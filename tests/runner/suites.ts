@@ -100,7 +100,7 @@ export const SUITES: readonly Suite[] = [
     // A machine with one CPU uses only half of a small host, but two CPUs often wait for each
     // other.
     jobs: 2,
-    alone: ["tests/boot/kubernetes_test.ts"],
+    alone: ["tests/boot/kubernetes_test.ts", "tests/boot/network_policies_test.ts"],
     chains: [
       ["tests/boot/disk_test.ts", "tests/boot/fallback_test.ts"],
       [
